@@ -12,7 +12,7 @@ import pytest
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from playwright.sync_api import Browser, Page, Request
+    from playwright.sync_api import Browser, Locator, Page, Request
 
 PROGRAM = shutil.which("chromium") or shutil.which("google-chrome")
 TIMEOUT_MS = 30_000
@@ -128,3 +128,23 @@ def console(browser: Browser, url: str, **options: Any) -> Iterator[Console]:
 CUT_OFF = """[...document.querySelectorAll("body *")]
     .filter((each) => each.getBoundingClientRect().right > innerWidth)
     .map((each) => each.outerHTML.slice(0, 80))"""
+
+
+def press(place: Page | Locator, name: str) -> None:
+    """Click the button whose label has `name`."""
+    place.get_by_role("button", name=name).click()
+
+
+def focused(page: Page) -> str:
+    """The text of the element that has the focus."""
+    text: str = page.evaluate("document.activeElement.textContent")
+    return text
+
+
+def log_in(page: Page, name: str = "root") -> None:
+    """Answer the login dialog with the password `pw`."""
+    dialog = page.get_by_role("dialog", name="Log in")
+    dialog.get_by_label("Name").fill(name)
+    dialog.get_by_label("Password").fill("pw")
+    press(dialog, "Log in")
+    dialog.wait_for(state="detached")

@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd import Client
+from tests.harness import wait_until
 from tests.integration.cluster.cluster import clustered
-from tests.integration.console.browser import console
+from tests.integration.console.browser import console, press
+from tests.integration.console.editing import review_edit, save
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
@@ -67,3 +69,60 @@ def test_without_a_quorum_the_keys_page_says_why_it_shows_no_keys(browser: Brows
             page.get_by_role("treeitem", name="kept").wait_for()
             page.get_by_role("cell", name="kept").wait_for()
             assert page.locator(".waiting").count() == 0
+
+
+def test_watch_and_an_open_editor_go_on_through_a_change_of_leader(browser: Browser) -> None:
+    with clustered() as cluster:
+        cluster.start()
+        here = cluster.followers()[0]
+        with Client(here.endpoint) as client, console(browser, here.url) as tab:
+            watch = tab.open("#/watch//moved/")
+            watch.get_by_text("Waiting for changes").wait_for()
+            client.put("/moved/key", "before")
+            tab.new_window()
+            dialog = review_edit(tab, "/moved/key", "edited")
+            cluster.leader().kill()
+            cluster.leader()
+            client.put("/moved/other", "after")
+            save(dialog)
+            watch.get_by_role("cell", name="edited").wait_for()
+            assert watch.locator("tbody .content").all_inner_texts() == [
+                "edited",
+                "after",
+                "before",
+            ]
+
+
+def test_a_learner_a_refused_member_and_a_login_without_a_quorum_name_the_next_step(
+    browser: Browser,
+) -> None:
+    with clustered() as cluster:
+        cluster.start()
+        here = cluster.leader()
+        first, second = cluster.followers()
+        with Client(here.endpoint) as client, console(browser, here.url) as tab:
+            learner = cluster.newcomer("n4")
+            client.cluster.add([learner.peer_url], learner=True)
+            learner.spawn()
+            wait_until(lambda: getattr(learner.status(), "isLearner", False), "the learner")
+            with console(browser, learner.url) as other:
+                other.open().get_by_text("Open the console of a voting member").first.wait_for()
+
+            first.kill()
+            page = tab.open("#/cluster")
+            dialog = page.get_by_role("dialog")
+            press(page.get_by_role("region", name=second.name), "Remove")
+            press(dialog, "Remove")
+            dialog.get_by_text("Too few members would be working").wait_for()
+            assert "may have been made" not in dialog.inner_text()
+            press(dialog, "Cancel")
+
+            client.auth.add_user("root", "pw")
+            client.auth.add_role("root")
+            client.auth.grant_role("root", "root")
+            client.auth.enable()
+            dialog.get_by_label("Name").fill("root")
+            dialog.get_by_label("Password").fill("pw")
+            second.kill()
+            press(dialog, "Log in")
+            dialog.get_by_text("Start the members that are down").wait_for()

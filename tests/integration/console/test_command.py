@@ -11,7 +11,8 @@ from websockets.sync.client import connect
 
 from pykvd import Client
 from tests.harness import ETCD, running
-from tests.integration.console.browser import console
+from tests.integration.console.browser import console, press
+from tests.integration.console.editing import review_edit, save
 from tests.integration.console.local_console import local_console
 from tests.integration.http.serving import Connection, call, get
 
@@ -94,7 +95,7 @@ def test_pykvctl_ui_refuses_requests_without_its_secret_path_or_with_a_foreign_h
 
 @pytest.mark.long
 @pytest.mark.etcd
-def test_pykvctl_ui_shows_the_history_and_health_of_a_real_etcd(browser: Browser) -> None:
+def test_pykvctl_ui_shows_edits_and_maintains_a_real_etcd(browser: Browser) -> None:
     with (
         running(ETCD) as etcd,
         Client(etcd.endpoint) as client,
@@ -114,6 +115,15 @@ def test_pykvctl_ui_shows_the_history_and_health_of_a_real_etcd(browser: Browser
             page = tab.open("#/key//far/key?tab=history")
             page.get_by_role("option").nth(1).click()
             page.locator(".diff td.added:not(.number)", has_text="1").wait_for()
+            lease = client.lease(600)
+            client.put("/far/new", "x", lease=lease)
+            save(review_edit(tab, "/far/new", "edited"))
+            edited = client.get("/far/new")
+            assert (edited.value, edited.lease) == (b"edited", lease.id)
             page = tab.open("#/cluster")
+            for action, outcome in (("Compact", "is gone"), ("Defragment", "is defragmented")):
+                press(page, action)
+                press(page.get_by_role("dialog"), action)
+                page.get_by_text(outcome).wait_for()
             page.get_by_text("This server keeps no metrics of the last hour").wait_for()
             page.locator("#verdict").get_by_text("1/1 members up").wait_for()

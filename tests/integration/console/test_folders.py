@@ -9,13 +9,13 @@ import pytest
 from pykvd import Client
 from pykvd.client import put
 from tests.harness import PYKVD, running
-from tests.integration.console.browser import console, reload
+from tests.integration.console.browser import console, press, reload
 from tests.integration.pykvctl.runner import run_cli
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from playwright.sync_api import Browser, Locator, Page
+    from playwright.sync_api import Browser, Locator
 
     from tests.integration.console.browser import Console
 
@@ -46,10 +46,6 @@ def fill(client: Client, prefix: str, count: int) -> dict[bytes, bytes]:
 def below(client: Client, prefix: str) -> dict[bytes, bytes]:
     """The values of a folder by their names in it."""
     return {each.key[len(prefix) :]: each.value for each in client.scan(prefix, prefix=True)}
-
-
-def press(place: Page | Locator, name: str) -> None:
-    place.get_by_role("button", name=name).click()
 
 
 def review(tab: Console, address: str, action: str, given: Any) -> Locator:

@@ -11,7 +11,7 @@ import pytest
 from pykvd import Client
 from tests.harness import PYKVD, running, wait_until
 from tests.harness.freezing import frozen
-from tests.integration.console.browser import console, reload
+from tests.integration.console.browser import console, log_in, reload
 from tests.integration.console.outages import (
     copy_directory,
     in_background,
@@ -293,14 +293,6 @@ def test_hidden_tabs_showing_a_past_revision_display_the_restored_data_when_show
             with Client(own_server.endpoint) as client:
                 client.put("/app/key", "restored")
         expect_in_panes(pages, "restored")
-
-
-def log_in(page: Page) -> None:
-    dialog = page.get_by_role("dialog", name="Log in")
-    dialog.get_by_label("Name").fill("root")
-    dialog.get_by_label("Password").fill("pw")
-    dialog.get_by_role("button", name="Log in").click()
-    dialog.wait_for(state="detached")
 
 
 def require_login(client: Client) -> None:

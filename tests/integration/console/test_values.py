@@ -26,10 +26,10 @@ def pod(name: str, namespace: str) -> bytes:
 
 
 def test_a_json_value_can_be_viewed_as_yaml_and_as_hex(tab: Console, client: Client) -> None:
-    client.put("/value/json", '{"regions": ["eu", "us"]}')
+    client.put("/value/json", '{"regions": ["eu", "us"], "id": 9007199254740993, "2": [1.10, "1"]}')
     page = tab.open("#/key//value/json")
     page.get_by_role("tab", name="YAML").click()
-    page.get_by_text("regions: - eu - us").wait_for()
+    page.get_by_text("regions: - eu - us id: 9007199254740993 '2': - 1.10 - '1'").wait_for()
     page.get_by_role("tab", name="Hex").click()
     page.get_by_text("7b 22 72 65").wait_for()
 

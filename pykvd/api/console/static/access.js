@@ -1,11 +1,14 @@
 // Users and roles, and a check of what a user may do.
 
-import { call, session } from "./api.js";
-import { fromText, prefixEnd, show, toBase64 } from "./bytes.js";
-import { button, dialog, failure, h, replace, tell } from "./dom.js";
+import { act, confirm, field, PREFIX } from "./act.js";
+import { call, isDenied, session } from "./api.js";
+import { EMPTY, fromShown, prefixEnd, prefixRange, show, toBase64 } from "./bytes.js";
+import { button, failure, h, note, replace } from "./dom.js";
 import { View } from "./freshness.js";
+import { refill, some } from "./list.js";
 import { may, rangesOf } from "./permissions.js";
 
+const KINDS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
 const ENDLESS = (end) => end.length === 1 && end[0] === 0;
 
 /** A range in words. */
@@ -29,38 +32,106 @@ function allowed({ read, write }) {
   return [...lines].map(([told, [range, kinds]]) => [told, range, kinds.join(" and ")]);
 }
 
-/** A form in a dialog: `fields` are inputs by label; `send` gets their values. */
-const ask = (title, fields, action, send, texts = []) =>
-  dialog(title, (close) => {
-    const told = h("div", {});
-    const submit = async (event) => {
-      event.preventDefault();
-      try {
-        await send(...fields.map(([, input]) => (input.type === "checkbox" ? input.checked : input.value)));
-        close(true);
-        tell("Done.");
-      } catch (error) {
-        replace(told, failure(error));
-      }
-    };
-    return h(
-      "form",
-      { onsubmit: submit },
-      texts.map((text) => h("p", {}, text)),
-      told,
-      fields.map(([label, input]) => h("label", { class: "field" }, label, input)),
-      h("footer", {}, button("Cancel", () => close()), button(action, undefined, { type: "submit", kind: "primary" })),
-    );
-  });
+/** A form in a dialog: `fields` are inputs by label; `send` and `done`, which gives the outcome's text, get their values. */
+function ask(title, fields, action, send, done) {
+  const values = () => Object.values(fields).map((input) => input.value);
+  const write = () => send(...values()).then(() => ({ done: done(...values()) }));
+  return act(title, { content: Object.entries(fields).map(([label, input]) => field(label, input)), action, write });
+}
 
 const text = (more = {}) => h("input", { required: true, ...more });
 const secret = () => text({ type: "password", autocomplete: "new-password" });
-const choice = (names) => h("select", {}, names.map((name) => h("option", { value: [name].flat().at(-1) }, [name].flat()[0])));
+const options = (names) => names.map((name) => h("option", { value: name, "data-key": name }, name));
+const rangeOf = ([key, end]) => ({ key: toBase64(key), range_end: toBase64(end) });
+const readRole = async (role, signal) => rangesOf((await call("auth/role/get", { role }, { signal })).perm);
+
+/** Add a right to a role. The server would replace the role's right to the same keys, so both are sent together. */
+function allow(name) {
+  const key = text(PREFIX);
+  const prefix = h("input", { type: "checkbox", checked: true });
+  const all = h("input", { type: "checkbox", onchange: () => (key.disabled = prefix.disabled = all.checked) });
+  const kind = h("select", {}, Object.entries(KINDS).map(([value, title]) => h("option", { value }, title)));
+  const write = async ({ signal }) => {
+    const start = all.checked ? EMPTY : fromShown(key.value);
+    const range = all.checked || prefix.checked ? prefixRange(start) : [start, EMPTY];
+    const [, , before] = allowed(await readRole(name, signal)).find(([told]) => told === words(range)) ?? [];
+    const permType = before && before !== KINDS[kind.value] ? "READWRITE" : kind.value;
+    await call("auth/role/grant", { name, perm: { permType, ...rangeOf(range) } });
+    return { done: `${name} may now ${KINDS[permType]} ${words(range)}.` };
+  };
+  const content = [
+    field("Key or prefix", key),
+    field("All keys with this prefix ", prefix),
+    field("Instead, all keys of the store ", all),
+    field("Permission ", kind),
+    note("The role keeps the rights that it has. To narrow one, revoke it first."),
+  ];
+  return act(`What may ${name} do?`, { content, action: "Allow", write });
+}
+
+/** A role or permission in a card; with `revoke` it has a button that asks first. */
+const held = (what, owner, content, revoke) =>
+  h(
+    "li",
+    { class: "line", "data-key": what },
+    content,
+    revoke && button(`Revoke ${what} from ${owner}`, () => confirm(`Revoke ${what} from ${owner}?`, [revoke.effect], "Revoke", revoke.send, `${what} is revoked from ${owner}.`), { symbol: "close", quiet: true }),
+  );
+
+const card = (name, ...content) => h("section", { class: "card", "aria-label": name, "data-key": name }, h("h3", {}, name), content);
+
+function userCard(name, own, roles, admin) {
+  const others = [...new Set([...roles, "root"])].filter((role) => !own.includes(role));
+  const revoke = (role) => admin && { effect: `${name} loses the rights of this role at once.`, send: () => call("auth/user/revoke", { name, role }) };
+  const grant = () => ask(`Grant ${name} a role`, { Role: h("select", {}, options(others)) }, "Grant", (role) => call("auth/user/grant", { user: name, role }), (role) => `${name} has the role ${role}.`);
+  const rekey = () => ask(`New password for ${name}`, { Password: secret() }, "Change", (password) => call("auth/user/changepw", { name, password }), () => `${name} has a new password.`);
+  const remove = () => confirm(`Delete the user ${name}?`, ["Clients that are logged in as this user lose access."], "Delete", () => call("auth/user/delete", { name }), `${name} is deleted.`);
+  return card(
+    name,
+    own.length ? h("ul", { class: "links" }, own.map((role) => held(role, name, role, revoke(role)))) : note("no roles"),
+    admin && h("div", { class: "actions" }, others.length > 0 && button("Grant a role …", grant), button("Password …", rekey), button("Delete …", remove)),
+  );
+}
+
+function roleCard(name, permissions, users, admin) {
+  if (name === "root") return card(name, note("may do everything"));
+  const holders = `Users with this role: ${some([...users.keys()].filter((user) => users.get(user).includes(name))) || "none"}.`;
+  const line = ([told, range, kinds]) => {
+    const revoke = admin && { effect: `The role may no longer ${kinds} it. ${holders}`, send: () => call("auth/role/revoke", { role: name, ...rangeOf(range) }) };
+    return held(told, name, [h("span", { class: "note" }, kinds), h("code", {}, told)], revoke);
+  };
+  const lines = allowed(permissions);
+  const remove = () => confirm(`Delete the role ${name}?`, [`It is revoked from all users. ${holders}`], "Delete", () => call("auth/role/delete", { role: name }), `${name} is deleted.`);
+  return card(
+    name,
+    lines.length ? h("ul", { class: "links" }, lines.map(line)) : note("no permissions yet"),
+    admin && h("div", { class: "actions" }, button("Allow …", () => allow(name)), button("Delete …", remove)),
+  );
+}
+
+/** Whether authentication is enabled, with the button that changes that. */
+function authState(enabled, users, admin) {
+  if (enabled) {
+    const disable = () => confirm("Disable authentication?", ["Users and roles stay, but no client has to log in any more."], "Disable", () => call("auth/disable"), "Authentication is disabled.");
+    return h("div", { class: "line" }, h("p", {}, "Users have to log in, and may do what their roles allow."), admin && button("Disable authentication …", disable));
+  }
+  const texts = ["From now on every client needs a name and a password, this page too. Be sure that you know the password of root."];
+  return [
+    h("p", {}, "Authentication is disabled: every client that reaches the server may do everything."),
+    users.get("root")?.includes("root")
+      ? button("Enable authentication …", () => confirm("Enable authentication?", texts, "Enable", () => call("auth/enable"), "Authentication is enabled.", "primary"))
+      : note("To change that, add a user root and grant it the role root first."),
+  ];
+}
+
+const addUser = () => ask("Add a user", { Name: text(), Password: secret() }, "Add", (name, password) => call("auth/user/add", { name, password }), (name) => `${name} is added.`);
+const addRole = () => ask("Add a role", { Name: text() }, "Add", (name) => call("auth/role/add", { name }), (name) => `${name} is added.`);
 
 export function mount(root) {
   const controller = new AbortController();
-  const body = h("div", {});
-  replace(root, h("div", { class: "sheet" }, h("h1", {}, "Users and roles"), body));
+  const [state, body] = [h("div", {}), h("div", {})];
+  const check = question();
+  replace(root, h("div", { class: "sheet" }, h("h1", {}, "Users and roles"), state, check.element, body));
 
   async function read(signal) {
     const status = await call("auth/status", {}, { signal }).catch((error) => (session.user ? { enabled: true } : Promise.reject(error)));
@@ -72,115 +143,43 @@ export function mount(root) {
         call("auth/role/list", {}, { signal }).then((reply) => reply.roles),
       ]);
     } catch (error) {
-      if (error.status !== 403) throw error;
+      if (!isDenied(error)) throw error;
       // Without the role root a user sees itself.
       const own = (await call("auth/user/get", { name: session.user }, { signal })).roles ?? [];
       [users, roles] = [[session.user], own];
     }
     const rolesOf = new Map(await Promise.all(users.map(async (name) => [name, (await call("auth/user/get", { name }, { signal })).roles ?? []])));
-    const rangesFor = new Map(await Promise.all(roles.map(async (role) => [role, rangesOf((await call("auth/role/get", { role }, { signal })).perm)])));
+    const rangesFor = new Map(await Promise.all(roles.map(async (role) => [role, await readRole(role, signal)])));
     draw(Boolean(status.enabled), rolesOf, rangesFor);
   }
 
-  const fail = (error) => replace(body, failure(error));
-  const view = new View({ signal: controller.signal, read, fail });
-  const refresh = () => view.refresh();
-  const again = (done) => done && refresh();
+  function fail(error) {
+    replace(state, failure(error));
+    check.update(new Map(), new Map());
+    replace(body);
+  }
 
   function draw(enabled, users, roles) {
     const admin = !enabled || (users.get(session.user) ?? []).includes("root");
-    replace(
+    const section = (title, cards, text, add) =>
+      h("div", {}, h("h2", {}, title), cards.length ? h("div", { class: "cards" }, cards) : note("There are none."), admin && h("div", { class: "actions", "data-key": text }, button(text, add, { symbol: "plus" })));
+    refill(state, authState(enabled, users, admin));
+    check.update(users, roles);
+    refill(
       body,
-      state(enabled, users, admin),
-      users.size > 0 && question(users, roles),
-      h("h2", {}, "Users"),
-      users.size ? h("div", { class: "cards" }, [...users].map(([name, own]) => userCard(name, own, [...roles.keys()], admin))) : h("p", { class: "note" }, "There are none."),
-      admin && h("div", { class: "actions" }, button("Add a user …", () => ask("Add a user", [["Name", text({ autofocus: true })], ["Password", secret()]], "Add", (name, password) => call("auth/user/add", { name, password })).then(again), { symbol: "plus" })),
-      h("h2", {}, "Roles"),
-      roles.size ? h("div", { class: "cards" }, [...roles].map(([name, ranges]) => roleCard(name, ranges, admin))) : h("p", { class: "note" }, "There are none."),
-      admin && h("div", { class: "actions" }, button("Add a role …", () => ask("Add a role", [["Name", text({ autofocus: true })]], "Add", (name) => call("auth/role/add", { name })).then(again), { symbol: "plus" })),
+      section("Users", [...users].map(([name, own]) => userCard(name, own, roles.keys(), admin)), "Add a user …", addUser),
+      section("Roles", [...roles].map(([name, ranges]) => roleCard(name, ranges, users, admin)), "Add a role …", addRole),
     );
   }
 
-  function state(enabled, users, admin) {
-    if (enabled) {
-      return h(
-        "div",
-        { class: "line" },
-        h("p", {}, "Users have to log in, and may do what their roles allow."),
-        admin && button("Disable authentication …", () => ask("Disable authentication?", [], "Disable", () => call("auth/disable"), ["Users and roles stay, but no client has to log in any more."]).then(again)),
-      );
-    }
-    const ready = (users.get("root") ?? []).includes("root");
-    return h(
-      "div",
-      {},
-      h("p", {}, "Authentication is disabled: every client that reaches the server may do everything."),
-      ready
-        ? button("Enable authentication …", () => ask("Enable authentication?", [], "Enable", () => call("auth/enable"), ["From now on every client needs a name and a password, this page too. Be sure that you know the password of root."]).then(again))
-        : h("p", { class: "note" }, "To change that, add a user root and grant it the role root first."),
-    );
-  }
-
-  function userCard(name, own, all, admin) {
-    const others = all.concat(all.includes("root") ? [] : ["root"]).filter((role) => !own.includes(role));
-    return h(
-      "section",
-      { class: "card", "aria-label": name },
-      h("h3", {}, name),
-      own.length
-        ? h("ul", { class: "links" }, own.map((role) => h("li", { class: "line" }, role, admin && button(`Revoke ${role} from ${name}`, () => call("auth/user/revoke", { name, role }).then(refresh).catch(fail), { symbol: "close", quiet: true }))))
-        : h("p", { class: "note" }, "no roles"),
-      admin &&
-        h(
-          "div",
-          { class: "actions" },
-          others.length > 0 && button("Grant a role …", () => ask(`Grant ${name} a role`, [["Role", choice(others)]], "Grant", (role) => call("auth/user/grant", { user: name, role })).then(again)),
-          button("Password …", () => ask(`New password for ${name}`, [["Password", secret()]], "Change", (password) => call("auth/user/changepw", { name, password })).then(again)),
-          button("Delete …", () => ask(`Delete the user ${name}?`, [], "Delete", () => call("auth/user/delete", { name }), ["Clients that are logged in as this user lose access."]).then(again)),
-        ),
-    );
-  }
-
-  function roleCard(name, permissions, admin) {
-    const lines = allowed(permissions);
-    const grant = (key, prefix, permType) => {
-      const start = fromText(key);
-      const all = prefix && !start.length;
-      const range = all ? [new Uint8Array(1), new Uint8Array(1)] : [start, prefix ? prefixEnd(start) : new Uint8Array()];
-      return call("auth/role/grant", { name, perm: { permType, key: toBase64(range[0]), range_end: toBase64(range[1]) } });
-    };
-    return h(
-      "section",
-      { class: "card", "aria-label": name },
-      h("h3", {}, name),
-      name === "root"
-        ? h("p", { class: "note" }, "may do everything")
-        : lines.length
-          ? h("ul", { class: "links" }, lines.map(([told, range, kinds]) => h("li", { class: "line" }, h("span", { class: "note" }, kinds), h("code", {}, told), admin && button(`Revoke ${told} from ${name}`, () => call("auth/role/revoke", { role: name, key: toBase64(range[0]), range_end: toBase64(range[1]) }).then(refresh).catch(fail), { symbol: "close", quiet: true }))))
-          : h("p", { class: "note" }, "no permissions yet"),
-      admin &&
-        name !== "root" &&
-        h(
-          "div",
-          { class: "actions" },
-          button("Allow …", () => {
-            const prefix = h("input", { type: "checkbox", checked: true });
-            ask(`What may ${name} do?`, [["Key or prefix", h("input", { autofocus: true })], ["All keys with this prefix ", prefix], ["Permission", choice([["read", "READ"], ["write", "WRITE"], ["read and write", "READWRITE"]])]], "Allow", grant).then(again);
-          }),
-          button("Delete …", () => ask(`Delete the role ${name}?`, [], "Delete", () => call("auth/role/delete", { role: name }), ["It is revoked from all users."]).then(again)),
-        ),
-    );
-  }
-
-  document.addEventListener("session", refresh, { signal: controller.signal });
-  refresh();
+  new View({ signal: controller.signal, read, fail, afterWrites: true }).refresh();
   return { update() {}, stop: () => controller.abort() };
 }
 
 /** "What may alice do with /app/x?", answered as it is typed. */
-function question(users, roles) {
-  const who = choice([...users.keys()]);
+function question() {
+  let [users, roles] = [];
+  const who = h("select", {});
   const key = h("input", { placeholder: "/app/config", "aria-label": "Key", spellcheck: "false" });
   const answer = h("p", { role: "status", class: "answer" });
   const look = () => {
@@ -189,7 +188,7 @@ function question(users, roles) {
       answer.textContent = `${who.value} may do everything: it has the role root.`;
       return;
     }
-    const path = fromText(key.value);
+    const path = fromShown(key.value);
     const by = (kind) => own.filter((role) => roles.has(role) && may({ root: false, ...roles.get(role) }, kind, path));
     if (!path.length) {
       const known = own.map((role) => roles.get(role)).filter(Boolean);
@@ -203,6 +202,12 @@ function question(users, roles) {
   };
   who.addEventListener("change", look);
   key.addEventListener("input", look);
-  look();
-  return h("section", { class: "card question" }, h("div", { class: "line" }, h("label", {}, "What may ", who), h("label", {}, " do with ", key), "?"), answer);
+  const element = h("section", { class: "card question", hidden: true }, h("div", { class: "line" }, h("label", {}, "What may ", who), h("label", {}, " do with ", key), "?"), answer);
+  const update = (...given) => {
+    [users, roles] = given;
+    element.hidden = !users.size;
+    refill(who, options([...users.keys()]));
+    look();
+  };
+  return { element, update };
 }

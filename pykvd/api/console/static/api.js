@@ -1,6 +1,7 @@
 // Calls the JSON gateway, like any other client. The token is kept only in this variable.
 
 import { after, compare, equal, fromBase64, prefixEnd, show, startsWith, toBase64 } from "./bytes.js";
+import { explain } from "./refusals.js";
 
 const ROOT = new URL("../v3/", document.baseURI);
 
@@ -8,27 +9,29 @@ let token = "";
 let user = "";
 let login = null;
 
+/** `reason` is the server's text, and `message` says it in plain words. */
 export class ApiError extends Error {
-  constructor(status, code, message) {
-    super(message);
+  constructor(status, code, reason) {
+    super(explain(reason, user));
+    this.reason = reason;
     this.status = status;
     this.code = code;
   }
 }
 
+const DENIED = 7;
 const OUT_OF_RANGE = 11;
 const UNAVAILABLE = 14;
 
 const NO_USER = "etcdserver: user name is empty";
 const NO_TOKEN = "etcdserver: invalid auth token";
 const OLD_TOKEN = "etcdserver: revision of auth store is old";
-const DENIED = "etcdserver: permission denied";
 const NO_LEADER = "etcdserver: no leader";
 const FUTURE = "etcdserver: mvcc: required revision is a future revision";
 const NO_SPACE = "etcdserver: mvcc: database space exceeded";
 
 /** Whether a call failed because the user's roles do not allow it. */
-export const isDenied = (error) => error instanceof ApiError && error.status === 403;
+export const isDenied = (error) => error instanceof ApiError && error.code === DENIED;
 
 /** Whether a call failed because the server is a real etcd, which has no such route. */
 export const isLacking = (error) => error instanceof ApiError && (error.status === 404 || error.status === 501);
@@ -37,19 +40,25 @@ export const isLacking = (error) => error instanceof ApiError && (error.status =
 export const isOutOfRange = (error) => error instanceof ApiError && error.code === OUT_OF_RANGE;
 
 /** Whether a read failed because the store has not reached its revision yet, as after a restore. */
-export const isFuture = (error) => error instanceof ApiError && error.message === FUTURE;
+export const isFuture = (error) => error instanceof ApiError && error.reason === FUTURE;
 
 /** Whether the same read would fail again, at least until the store changes. */
 export const isFinal = (error) => isDenied(error) || isLacking(error) || isOutOfRange(error);
 
 /** Whether a request or its response exceeded a limit of the server, so that a smaller one may work. */
-export const isTooLarge = (error) => /too many operations|too large|larger than max/.test(error.message);
+export const isTooLarge = (error) => /too many operations|too large|larger than max/.test(error.reason);
+
+/** Whether a write has failed without a refusal, so that it may have taken effect. */
+export const isUncertain = (error) => error.status === 0 || (GATEWAY_ERRORS.includes(error.status) && !/unhealthy|learner/.test(error.reason));
 
 /** `ask` is called when the server asks for a login; it resolves when the login is done. */
 export const session = {
   ask: null,
   get user() {
     return user;
+  },
+  get isAsking() {
+    return login !== null;
   },
   async enter(name, password) {
     const reply = await request("auth/authenticate", { name, password }, {});
@@ -144,11 +153,11 @@ async function request(path, body, { signal, streams, waits = READS.test(path) }
       error = caught instanceof ApiError ? caught : new ApiError(0, UNAVAILABLE, SILENT);
     }
     // A learner never answers reads, however long one waits.
-    const passing = error.code === UNAVAILABLE && !error.message.includes("learner");
+    const passing = error.code === UNAVAILABLE && !error.reason.includes("learner");
     // The first failure may be a network change, at which browsers drop all requests.
     if (passing && pause > PAUSE_MS) {
-      if (error.message === NO_LEADER) reached("The server has no leader: reads and writes need a quorum.");
-      else reached(error.status ? `The server is unavailable (${error.message}).` : error.message);
+      if (error.reason === NO_LEADER) reached("The server has no leader: reads and writes need a quorum.");
+      else reached(error.status ? `The server is unavailable (${error.reason}).` : error.message);
     }
     // A refusal is an answer too: a restarted server may refuse the old token.
     if (!passing) reached("");
@@ -167,18 +176,17 @@ function refusal(response, text) {
   } catch {
     // Not JSON: the text is the message.
   }
-  if (message === DENIED) message = `The roles of ${user || "this user"} do not allow this. The Access page shows what they allow.`;
   return new ApiError(response.status, code, message);
 }
 
-const needsLogin = (error) => [NO_USER, NO_TOKEN, OLD_TOKEN].includes(error.message);
+const needsLogin = (error) => [NO_USER, NO_TOKEN, OLD_TOKEN].includes(error.reason);
 
 async function withLogin(send) {
   try {
     return await send();
   } catch (error) {
     if (!needsLogin(error) || !session.ask) throw error;
-    login ??= session.ask(error.message !== NO_USER && user !== "").finally(() => {
+    login ??= session.ask(error.reason !== NO_USER && user !== "").finally(() => {
       login = null;
     });
     await login;
@@ -208,13 +216,14 @@ async function fullPrefixes(path, body) {
   return full.length ? full : hidden;
 }
 
-/** The reply to one request, as a JSON value. Throws ApiError. */
+/** The reply to one request, as a JSON value. Throws ApiError. A call `inBackground` asks for no login. */
 export async function call(path, body = {}, options = {}) {
+  const send = () => request(path, body, options);
   try {
-    return await withLogin(() => request(path, body, options));
+    return await (options.inBackground ? send() : withLogin(send));
   } catch (error) {
     // The server's text cannot name the prefix: etcd's clients recognise it by its wording.
-    const full = error.message === NO_SPACE ? await fullPrefixes(path, body) : [];
+    const full = error.reason === NO_SPACE ? await fullPrefixes(path, body) : [];
     const names = full.map((prefix) => (prefix.length ? `"${show(prefix)}"` : "all keys"));
     if (names.length) error.message = `No room in the quota of ${names.join(" and ")}. The Cluster page shows the usage.`;
     throw error;
@@ -241,7 +250,7 @@ export async function stream(path, requests, receive, signal) {
 /** The result in a message of a stream. Throws ApiError if the message is an error. */
 function resultOf({ result, error }, signal) {
   // Only a watch that was running: after a refused one, showing the page again would not end.
-  const revoked = error ? needsLogin(error) : result.cancel_reason && !result.created;
+  const revoked = error ? needsLogin({ reason: error.message }) : result.cancel_reason && !result.created;
   if (revoked && !signal?.aborted) document.dispatchEvent(new Event("revoked"));
   if (error) throw new ApiError(error.http_code, error.code, error.message);
   noteHeader(result.header);
@@ -359,17 +368,6 @@ export async function counts(ranges, revision = 0, options) {
     }));
     const reply = await call("kv/txn", { success }, { ...options, waits: true });
     found.push(...reply.responses.map((each) => Number(each.response_range?.count ?? 0)));
-  }
-  return found;
-}
-
-/** The pair, or null, for each request `{key, keys_only}`, in few transactions. */
-export async function readKeys(requests, options) {
-  const found = [];
-  for (let at = 0; at < requests.length; at += 100) {
-    const success = requests.slice(at, at + 100).map((each) => ({ request_range: { ...each, key: toBase64(each.key) } }));
-    const reply = await call("kv/txn", { success }, { ...options, waits: true });
-    found.push(...reply.responses.map((each) => each.response_range?.kvs?.map(pair)[0] ?? null));
   }
   return found;
 }

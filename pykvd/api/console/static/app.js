@@ -23,6 +23,8 @@ const lost = document.querySelector("#lost");
 const links = document.querySelector("header nav");
 const who = document.querySelector("#who");
 let current = null;
+/** The user for whom the page was begun. */
+let user = "";
 
 /** Navigate to a URL; `quiet` only changes the URL, because the page shows it already. */
 function go(address, { quiet = false } = {}) {
@@ -70,22 +72,24 @@ document.addEventListener("keydown", (event) => {
   else wanted.click();
 });
 
-document.addEventListener("session", () => {
-  replace(
-    who,
-    session.user && h("span", {}, session.user),
-    session.user && button("Log out", () => {
-      session.leave();
-      document.dispatchEvent(new Event("session"));
-    }),
-  );
-});
-
-// Show the page again with what the user may still see; its reads ask for a login if they need one.
-document.addEventListener("revoked", () => {
+/** Begin the page anew, with what the user may see now; its reads ask for a login if they need one. */
+function restart() {
   current?.page.stop();
   current = null;
   show();
+}
+
+document.addEventListener("revoked", restart);
+document.addEventListener("session", () => {
+  if (session.user === user) return;
+  user = session.user;
+  const leave = () => {
+    session.leave();
+    tell("");
+    document.dispatchEvent(new Event("session"));
+  };
+  replace(who, user && [h("span", {}, user), button("Log out", leave)]);
+  restart();
 });
 
 document.addEventListener("contact", () => {

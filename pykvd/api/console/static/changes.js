@@ -1,16 +1,19 @@
 // Changes of many keys: they are shown first, and written in transactions that do nothing if a key
 // is no longer as it was shown.
 //
-// A plan is `{steps, revision, ranges, notes}`. A step is `{key, old, value, lease, from}`: `old` is
+// A plan is `{steps, revision, ranges, notes, check}`. A step is `{key, old, value, lease, from}`: `old` is
 // the pair that `key` has now, if any; `value` is null for a deletion; `from` is the pair that is
 // deleted in the same transaction, for a rename. No key in `ranges` may be newer than `revision`.
+// `check()` runs after the last step, and resolves to a text about what is left undone, if anything is.
 
-import { call, isSamePair, isTooLarge, pair } from "./api.js";
-import { EMPTY, show, toBase64 } from "./bytes.js";
-import { button, dialog, failure, h, replace, tell } from "./dom.js";
+import { act, paragraphs } from "./act.js";
+import { call, isSamePair, isTooLarge, isUncertain, pair } from "./api.js";
+import { show, toBase64 } from "./bytes.js";
+import { h, note, replace } from "./dom.js";
 import { ChangedError, deleting, putting, unchanged } from "./edit.js";
 import { count, counted, size } from "./format.js";
-import { valueDiff } from "./value.js";
+import { pager } from "./list.js";
+import { pairDiff } from "./value.js";
 
 const LISTED = 100;
 /** What fits into a transaction with the server's default limits. */
@@ -47,7 +50,7 @@ function batch(steps, at, most) {
  * Send the steps in transactions, and yield how many are done. Unless `writes`, the transactions read the
  * values that would be destroyed instead: a restored store may have other ones at the same revisions.
  */
-async function* send({ steps, revision, ranges = [] }, writes) {
+export async function* send({ steps, revision, ranges = [] }, writes) {
   const untouched = ranges.map(([key, end]) => ({ key: toBase64(key), range_end: toBase64(end), target: "MOD", result: "LESS", mod_revision: revision + 1 }));
   for (let [at, most] = [0, OPERATIONS]; at < steps.length; ) {
     const some = batch(steps, at, most);
@@ -73,7 +76,7 @@ function entry(step) {
   const { key, old, value, from } = step;
   const kind = kindOf(step);
   const word = { added: from ? "rename" : "create", changed: "overwrite", removed: "delete" }[kind];
-  const open = () => details.children.length > 1 || details.append(valueDiff(old?.value ?? EMPTY, value ?? EMPTY, ["Current", "New"]));
+  const open = () => details.children.length > 1 || details.append(h("div", {}, pairDiff(old, value && step)));
   const details = h(
     "details",
     { ontoggle: open },
@@ -88,17 +91,16 @@ function summary({ steps, notes = [] }) {
   const sorted = [...removed, ...changed, ...added];
   const numbers = [[added, steps[0].from ? "renamed" : "created"], [changed, "overwritten"], [removed, "deleted"]];
   const list = h("ul", { class: "links differences" });
-  const more = button("Show more", () => add());
-  const add = () => {
-    list.append(...sorted.slice(list.children.length, list.children.length + LISTED).map(entry));
-    more.hidden = list.children.length === sorted.length;
-  };
-  add();
+  const draw = () => replace(list, pages.page(sorted).map(entry));
+  const pages = pager("change", LISTED, draw);
+  draw();
+  const leased = changed.filter(({ old, lease }) => old.lease !== lease).length;
   const split = batch(steps, 0, OPERATIONS).length < steps.length;
   return [
     h("p", { class: "answer" }, numbers.filter(([some]) => some.length).map(([some, word]) => `${counted(some.length, "key")} will be ${word}.`).join(" ")),
-    h("p", { class: "note" }, [...notes, split && "This takes several transactions; other clients see the intermediate states."].filter(Boolean).join(" ")),
-    h("div", { class: "scroll plan", tabindex: 0, role: "region", "aria-label": "Changes" }, list, more),
+    note([...notes, leased && `The lease of ${counted(leased, "overwritten key")} changes too.`, split && "This takes several transactions; other clients see the intermediate states."].filter(Boolean).join(" ")),
+    h("div", { class: "scroll plan", tabindex: 0, role: "region", "aria-label": "Changes" }, list),
+    sorted.length > LISTED && pages.element,
   ];
 }
 
@@ -106,67 +108,37 @@ function summary({ steps, notes = [] }) {
  * A dialog that asks for `fields`, shows the plan that `prepare(signal)` makes of them, and writes it.
  * Resolves to whether the plan was written in full.
  */
-export async function change(title, fields, action, prepare) {
-  const controller = new AbortController();
-  const { signal } = controller;
-  const written = await dialog(
-    title,
-    (close) => {
-      const root = h("div", {});
-      const cancel = (text = "Cancel") => button(text, () => close());
-      const ask = (error) => {
-        const submit = (event) => {
-          event.preventDefault();
-          review();
-        };
-        const footer = h("footer", {}, cancel(), button("Review", undefined, { type: "submit", kind: "primary" }));
-        replace(root, h("form", { onsubmit: submit }, error && failure(error), fields, footer));
-        root.querySelector("input")?.focus();
-      };
-      const review = async (notice) => {
-        replace(root, h("p", { role: "status" }, "Reading …"), h("footer", {}, cancel()));
-        try {
-          const plan = await prepare(signal);
-          const { steps, notes = [] } = plan;
-          const destroys = steps.some((step) => step.old);
-          const confirm = steps.length > 0 && button(`${action} ${counted(steps.length, "key")}`, () => write(plan), { kind: destroys ? "danger" : "primary" });
-          const back = button("Back", () => ask());
-          replace(root, notice && failure(notice), confirm ? summary(plan) : h("p", {}, ["Nothing would change.", ...notes].join(" ")), h("footer", {}, back, confirm));
-          (destroys || !confirm ? back : confirm).focus();
-        } catch (error) {
-          ask({ message: [notice?.message, error.message].filter(Boolean).join(" ") });
-        }
-      };
-      const write = async (plan) => {
-        const total = plan.steps.length;
-        const bar = h("progress", { max: total, "aria-label": "Progress" });
-        const state = h("p", {}, "Checking …");
-        const advance = (verb, keys) => {
-          bar.value = keys;
-          state.textContent = `${verb} ${count(keys)} of ${counted(total, "key")}`;
-          if (done < total) signal.throwIfAborted();
-        };
-        replace(root, state, bar, h("footer", {}, cancel("Stop")));
-        let done = 0;
-        const progress = () => (done ? `Stopped after ${count(done)} of ${counted(total, "key")}.` : "Nothing was written.");
-        try {
-          // Check all keys first, so that a plan that is out of date writes nothing.
-          for await (const checked of send(plan, false)) advance("Checked", checked);
-          for await (done of send(plan, true)) advance("Wrote", done);
-          close(true);
-          tell(`${action}: ${counted(total, "key")} done.`);
-        } catch (error) {
-          if (signal.aborted) tell(progress());
-          else if (error instanceof ChangedError) await review({ message: `${error.message} ${progress()} Review the changes again.` });
-          else if (error.status >= 400 && error.status < 500) ask({ message: `${progress()} ${error.message}` });
-          else ask({ message: `${error.message} ${count(done)} of ${counted(total, "key")} are confirmed; more may be written. Review shows what is left.` });
-        }
-      };
-      ask();
-      return root;
-    },
-    { wide: true },
-  );
-  controller.abort();
-  return Boolean(written);
+export function change(title, fields, action, prepare) {
+  const form = { content: fields, action: "Review", read: review };
+
+  async function review({ signal }) {
+    const plan = await prepare(signal);
+    const { steps, notes = [] } = plan;
+    if (!steps.length) return { content: paragraphs(["Nothing would change.", ...notes.filter(Boolean)].join(" ")), back: form };
+    const kind = steps.some((step) => step.old) ? "danger" : "primary";
+    return { content: summary(plan), back: form, action: `${action} ${counted(steps.length, "key")}`, kind, write: (context) => write(plan, context) };
+  }
+
+  async function write(plan, { signal, say }) {
+    const total = counted(plan.steps.length, "key");
+    let done = 0;
+    const advance = (verb, keys) => {
+      say(`${verb} ${count(keys)} of ${total}`);
+      if (done < plan.steps.length) signal.throwIfAborted();
+    };
+    try {
+      // Check all keys first, so that a plan that is out of date writes nothing.
+      for await (const checked of send(plan, false)) advance("Checked", checked);
+      for await (done of send(plan, true)) advance("Wrote", done);
+    } catch (error) {
+      const progress = done ? `Stopped after ${count(done)} of ${total}.` : "Nothing was written.";
+      if (isUncertain(error)) return { ...form, notice: `${error.message} ${count(done)} of ${total} are confirmed; more may be written. Review shows what is left.` };
+      if (!(error instanceof ChangedError)) return { ...form, notice: signal.aborted ? progress : `${progress} ${error.message}` };
+      return { ...(await review({ signal }).catch(() => form)), notice: `${error.message} ${progress} Review the changes again.` };
+    }
+    const left = await plan.check?.();
+    return left ? { content: paragraphs(`${action}: ${total} done.`), notice: left } : { done: `${action}: ${total} done.` };
+  }
+
+  return act(title, form, { wide: true });
 }

@@ -1,10 +1,12 @@
 // The cluster page: members and their health, the last hour's statistics, and maintenance.
 
 import { call, isFinal, isLacking, session } from "./api.js";
-import { button, failure, h, icon, replace } from "./dom.js";
+import { button, failure, h, icon, note, replace } from "./dom.js";
 import { count, hex, hour, seconds, size, time } from "./format.js";
 import { View } from "./freshness.js";
+import { refill } from "./list.js";
 import * as maintenance from "./maintenance.js";
+import { advice, consoleOf, members } from "./members.js";
 import { permissions } from "./permissions.js";
 import { plot } from "./plot.js";
 import { drawQuotas } from "./quotas.js";
@@ -13,28 +15,10 @@ const LOOK_MS = 3000;
 const PLOT_MS = 10000;
 const LINES = 100;
 
-const byName = (a, b) => (a.member.name ?? "").localeCompare(b.member.name ?? "", "en", { numeric: true });
-
-/** The status of each member; with a real etcd, only that of the member that answers. */
-async function members(signal) {
-  try {
-    const reply = await call("overview/members", {}, { signal });
-    return { ...reply, members: reply.members.sort(byName), whole: true };
-  } catch (error) {
-    if (!isLacking(error)) throw error;
-    const [list, status] = await Promise.all([
-      call("cluster/member/list", {}, { signal }),
-      call("maintenance/status", {}, { signal }),
-    ]);
-    const found = list.members.map((member) => ({ member, status: member.ID === status.header.member_id ? status : null }));
-    return { header: status.header, members: found.sort(byName), whole: false };
-  }
-}
-
 export function mount(root) {
   const controller = new AbortController();
   const { signal } = controller;
-  const summary = h("p", { class: "note" }, "…");
+  const summary = note("…");
   const alarms = h("div", {});
   const table = h("div", { class: "cards" });
   const quotas = h("div", {});
@@ -62,15 +46,14 @@ export function mount(root) {
     ),
   );
 
-  const view = new View({ signal, read, fail, everyMs: LOOK_MS });
-  const again = () => view.refresh();
+  const view = new View({ signal, read, fail, everyMs: LOOK_MS, afterWrites: true });
   document.addEventListener("interrupted", () => (drawn = 0), { signal });
 
   async function read(attempt) {
     const [found, allowed] = await Promise.all([members(attempt), permissions()]);
     draw(found, allowed.root);
     // Not awaited: without a majority these calls get no answer, and the page must still show.
-    call("maintenance/alarm", {}, { signal }).then((reply) => warn(reply.alarms ?? [], found, allowed.root), () => {});
+    call("maintenance/alarm", {}, { signal }).then((reply) => refill(alarms, advice(reply.alarms ?? [], found, allowed.root)), () => {});
     drawQuotas(quotas, allowed.root, signal);
     await listen(attempt);
     if (Date.now() - drawn >= PLOT_MS) {
@@ -81,7 +64,7 @@ export function mount(root) {
 
   function fail(error) {
     replace(alarms, failure(error));
-    if (isFinal(error)) for (const part of [summary, table, plots]) replace(part);
+    if (isFinal(error)) for (const part of [summary, table, tools, quotas, plots, log]) replace(part);
   }
 
   function draw(found, admin) {
@@ -91,27 +74,16 @@ export function mount(root) {
     const leader = known.map((status) => status.leader).find((id) => id && id !== "0");
     const name = (id) => all.find(({ member }) => member.ID === id)?.member.name || hex(id);
     const furthest = Math.max(0, ...known.map((status) => Number(status.raftIndex)));
-    summary.textContent = `Cluster ID ${hex(found.header.cluster_id)} · ${leader ? `leader: ${name(leader)}` : "no leader, so nothing can be written"}`;
-    // Keep the elements that are in use, so that focus and open menus stay.
-    const focused = document.activeElement?.closest(".card")?.dataset.member;
-    replace(table, all.map((each) => card(each, { here, leader, furthest, admin, whole: found.whole, again })));
-    if (focused) table.querySelector(`[data-member="${focused}"] button`)?.focus();
-    if (!tools.childElementCount || tools.dataset.admin !== String(admin)) {
-      tools.dataset.admin = String(admin);
-      replace(
-        tools,
-        button("Add a member …", () => maintenance.add(again), { symbol: "plus", disabled: !admin }),
-        button("Compact …", () => maintenance.compact(again), { disabled: !admin }),
-        button("Defragment …", () => maintenance.defragment(name(here), again), { disabled: !admin }),
-        button("Take a snapshot …", () => maintenance.snapshot(), { disabled: !admin }),
-        !admin && h("span", { class: "note" }, `These need the role root, which ${session.user} does not have.`),
-      );
-    }
-  }
-
-  function warn(raised, { members: all }, admin) {
-    const name = (id) => all.find(({ member }) => member.ID === id)?.member.name || hex(id);
-    replace(alarms, raised.map((alarm) => maintenance.advice(alarm, name(alarm.memberID), admin, again)));
+    refill(summary, `Cluster ID ${hex(found.header.cluster_id)} · ${leader ? `leader: ${name(leader)}` : "no leader, so nothing can be written"}`);
+    refill(table, all.map((each) => card(each, { here, leader, furthest, admin, whole: found.whole })));
+    refill(
+      tools,
+      button("Add a member …", maintenance.add, { symbol: "plus", disabled: !admin }),
+      button("Compact …", maintenance.compact, { disabled: !admin }),
+      button("Defragment …", () => maintenance.defragment({ ID: here, name: name(here) }), { disabled: !admin }),
+      button("Take a snapshot …", maintenance.snapshot, { disabled: !admin }),
+      !admin && h("span", { class: "note" }, `These need the role root, which ${session.user} does not have.`),
+    );
   }
 
   /** The lines of all members' logs about elections and each other, the newest first. */
@@ -125,14 +97,11 @@ export function mount(root) {
       return;
     }
     const lines = (reply.lines ?? []).toReversed().map((each) => ({ ...each, time: Number(each.time_ns) / 1e6 }));
-    // Drawn again only if there is something new, so that a selection stays.
-    const state = JSON.stringify([lines[0], lines.length, reply.silent]);
-    if (log.dataset.state === state) return;
-    log.dataset.state = state;
-    replace(
+    refill(
       log,
       (reply.silent ?? []).map((name) => h("li", { class: "note" }, `${name} is not responding`)),
-      lines.map((each) => h("li", {}, h("time", { title: time(each.time) }, hour(each.time)), h("span", {}, h("strong", {}, each.name), ` ${each.text}`))),
+      lines.map((each) => h("li", { "data-key": each.time_ns }, h("time", { title: time(each.time) }, hour(each.time)), h("span", {}, h("strong", {}, each.name), ` ${each.text}`))),
+      lines.length === LINES && h("li", { class: "note" }, `Only the last ${LINES} are shown; the members' logs have the others.`),
     );
   }
 
@@ -142,7 +111,7 @@ export function mount(root) {
       reply = await call("overview/recent", {}, { signal: attempt });
     } catch (error) {
       if (!isLacking(error)) throw error;
-      replace(plots, h("p", { class: "note" }, "This server keeps no metrics of the last hour; pykvd does. See its /metrics."));
+      replace(plots, note("This server keeps no metrics of the last hour; pykvd does. See its /metrics."));
       return;
     }
     const samples = (reply.samples ?? []).slice(1);
@@ -151,7 +120,7 @@ export function mount(root) {
       text: each.leader ? `${each.name || hex(each.leader)} was elected in term ${each.term}` : `the leader was lost in term ${each.term ?? 0}`,
     }));
     if (samples.length < 2) {
-      replace(plots, h("p", { class: "note" }, "The metrics begin half a minute after the member starts."));
+      replace(plots, note("The metrics begin half a minute after the member starts."));
       return;
     }
     const moments = samples.map((each) => Number(each.time_ns) / 1e6);
@@ -185,20 +154,21 @@ function featureLevel({ level, highest_level: highest, holds_level: holds }) {
   return `${level}${highest > level ? ` of ${highest}` : ""}${holds ? ", held" : ""}`;
 }
 
-function card({ member, status, version, build, error, ...levels }, { here, leader, furthest, admin, whole, again }) {
+function card({ member, status, version, build, error, ...levels }, { here, leader, furthest, admin, whole }) {
   const leads = member.ID === leader;
   const role = leads ? "leader" : member.isLearner ? "learner (non-voting)" : "follower";
   // Followers of a real etcd do not forward this request to the leader.
   const deaf = !whole && leader !== here;
   const lag = status ? Math.max(0, furthest - Number(status.raftAppliedIndex)) : 0;
-  const down = whole && !status;
+  // A member gets its name when it first starts.
+  const isAwaited = !status && !member.name;
+  const down = whole && !status && !isAwaited;
   const quota = Number(status?.dbSizeQuota ?? 0);
   const used = Number(status?.dbSize ?? 0);
   const name = member.name || hex(member.ID);
-  const url = member.clientURLs?.[0];
   return h(
     "section",
-    { class: `card ${down ? "down" : ""}`, "data-member": member.ID, "aria-label": name },
+    { class: `card ${down ? "down" : ""}`, "data-key": member.ID, "aria-label": name },
     h("h3", {}, name, member.ID === here && h("span", { class: "badge" }, "serves this page")),
     down ? h("p", { class: "state" }, icon("warning"), "Down: not responding") : h("p", { class: leads ? "role leads" : "role" }, role),
     status
@@ -212,15 +182,15 @@ function card({ member, status, version, build, error, ...levels }, { here, lead
           ].map(([term, value]) => h("div", {}, h("dt", {}, term), h("dd", {}, value)))),
           quota > 0 && h("meter", { min: 0, max: quota, high: quota * 0.8, value: used, "aria-label": "Quota usage" }),
         ]
-      : h("p", { class: "note" }, whole ? error : "Only pykvd reports the state of the other members."),
-    h("p", { class: "note" }, (member.peerURLs ?? []).join(", ")),
+      : note(isAwaited ? "Not started yet, so it is not responding." : whole ? error : "Only pykvd reports the state of the other members."),
+    note((member.peerURLs ?? []).join(", ")),
     h(
       "div",
       { class: "actions" },
-      whole && status && url && member.ID !== here && /^https?:/.test(url) && h("a", { href: `${url}/ui/#/cluster` }, "Open its console"),
-      admin && member.isLearner && button("Promote …", () => maintenance.promote(member, again)),
-      admin && leader && !member.isLearner && !leads && (status || !whole) && button("Make leader …", () => maintenance.lead(member, again), deaf && { disabled: true, title: "In etcd only the leader can transfer leadership: open its console" }),
-      admin && button("Remove …", () => maintenance.remove(member, again)),
+      whole && status && member.ID !== here && consoleOf(member),
+      admin && member.isLearner && button("Promote …", () => maintenance.promote(member)),
+      admin && leader && !member.isLearner && !leads && (status || !whole) && button("Make leader …", () => maintenance.lead(member), deaf && { disabled: true, title: "In etcd only the leader can transfer leadership: open its console" }),
+      admin && button("Remove …", () => maintenance.remove(member, member.ID === here)),
     ),
   );
 }

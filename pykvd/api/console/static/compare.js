@@ -1,19 +1,22 @@
 // Lists the keys that differ between two revisions, a batch at a time.
 
 import { below, range } from "./api.js";
-import { after, compare, EMPTY, show, toBase64 } from "./bytes.js";
+import { after, compare, equal, show, toBase64 } from "./bytes.js";
 import { button, failure, h, replace } from "./dom.js";
 import { count, counted } from "./format.js";
 import { stretch } from "./level.js";
 import { momentOf } from "./past.js";
 import { addressOf } from "./route.js";
-import { valueDiff } from "./value.js";
+import { readKeys } from "./scan.js";
+import { pairDiff } from "./value.js";
 
 const KEYS = 20000;
 const FOUND = 200;
 const PAGE = 1000;
+/** How many keys' values are compared at a time. */
+const VALUES = 100;
 
-/** Merge two lists of pairs in the order of keys into `[kind, key]`. */
+/** Merge two lists of pairs in the order of keys into `[kind, key]`. A key that was written again counts as changed. */
 function differences(old, now) {
   const found = [];
   let [a, b] = [0, 0];
@@ -24,6 +27,18 @@ function differences(old, now) {
     else if (old[a++].modified !== now[b++].modified) found.push(["changed", now[b - 1].key]);
   }
   return found;
+}
+
+/** Leave out the keys that were written again with the same value. */
+async function withoutRewrites(found, revisions, signal) {
+  const written = found.filter(([kind]) => kind === "changed");
+  const same = new Set();
+  for (let at = 0; at < written.length; at += VALUES) {
+    const part = written.slice(at, at + VALUES);
+    const [old, now] = await Promise.all(revisions.map((revision) => readKeys(part.map(([, key]) => ({ key, revision })), { signal })));
+    part.forEach((entry, index) => equal(old[index].value, now[index].value) && same.add(entry));
+  }
+  return found.filter((entry) => !same.has(entry));
 }
 
 /** The keys below `prefix` that differ between `from` and `to` (0: now). */
@@ -52,10 +67,10 @@ export function showComparison(root, prefix, { from, to, signal, query }) {
       // The past may have far more keys than today: compare as far as both lists reach.
       const [last] = [old, now].filter((side) => side.count > side.pairs.length).map((side) => side.pairs.at(-1).key).sort(compare);
       if (last) for (const side of [old, now]) side.pairs = side.pairs.filter(({ key }) => compare(key, last) <= 0);
-      const found = differences(old.pairs, now.pairs);
+      const found = await withoutRewrites(differences(old.pairs, now.pairs), [from, to || now.revision], signal);
       list.append(...found.map(([kind, key]) => item(kind, key)));
       hits += found.length;
-      seen += Math.max(old.pairs.length, now.pairs.length);
+      seen += old.pairs.length + found.filter(([kind]) => kind === "added").length;
       next = last ? after(last) : part.next;
       state.textContent = `${counted(hits, "key")} of ${count(seen)} differ${hits === 1 ? "s" : ""}${next ? " so far" : ""}`;
     }
@@ -79,7 +94,7 @@ export function showComparison(root, prefix, { from, to, signal, query }) {
     );
     replace(
       box,
-      valueDiff(old?.value ?? EMPTY, now?.value ?? EMPTY, [old ? `Revision ${old.modified}` : "Nothing", now ? `Revision ${now.modified}` : "Nothing"]),
+      pairDiff(old, now, [old ? `Revision ${old.modified}` : "Nothing", now ? `Revision ${now.modified}` : "Nothing"]),
       h("a", { href: addressOf(key, false, { ...query, tab: "history", rev: "" }) }, "All changes of this key"),
     );
   }

@@ -131,8 +131,7 @@ const cells = (side, name) => {
 };
 
 /** Both texts side by side, without the long parts that are the same. */
-export function sideBySide(before, after, [left, right] = ["Before", "After"]) {
-  if (before === after) return h("p", { class: "note" }, "No differences.");
+export function sideBySide(before, after, [left, right]) {
   const steps = lines(linesOf(before, after), linesOf(after, before));
   return h(
     "div",

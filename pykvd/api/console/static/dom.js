@@ -5,10 +5,17 @@ import { ago, time } from "./format.js";
 
 const SVG = "http://www.w3.org/2000/svg";
 
+/** Set the listener of an event, in place of an earlier one. */
+export function listen(element, type, listener) {
+  element.listeners ??= {};
+  if (!element.listeners[type]) element.addEventListener(type, (event) => element.listeners[type](event));
+  element.listeners[type] = listener;
+}
+
 function fill(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes ?? {})) {
     if (value === undefined || value === null || value === false) continue;
-    if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
+    if (name.startsWith("on")) listen(element, name.slice(2), value);
     else if (name === "value") element.value = value;
     else element.setAttribute(name, value === true ? "" : value);
   }
@@ -52,12 +59,10 @@ const SHAPES = {
   search: "M7 3a4 4 0 1 0 0 8 4 4 0 0 0 0-8zM10 10l3.5 3.5",
   refresh: "M12.5 8a4.5 4.5 0 1 1-1.3-3.2M12.5 2.5v3h-3",
   back: "M7 4L3 8l4 4M3 8h10",
-  eye: "M1.8 8S4 4 8 4s6.2 4 6.2 4S12 12 8 12 1.8 8 1.8 8zM8 6.3a1.7 1.7 0 1 0 0 3.4 1.7 1.7 0 0 0 0-3.4z",
   warning: "M8 2.2l6.3 11.3H1.7zM8 6.5v3.3M8 11.6v.1",
   check: "M3 8.5l3.2 3.2L13 4.8",
   download: "M8 2.5v8M4.8 7.5L8 10.7l3.2-3.2M3 13.5h10",
   upload: "M8 11V3M4.8 6L8 2.8 11.2 6M3 13.5h10",
-  star: "M8 2.5l1.7 3.5 3.8.5-2.8 2.6.7 3.8L8 11.1l-3.4 1.8.7-3.8L2.5 6.500l3.800-.5z",
 };
 
 export const icon = (name) =>
@@ -67,6 +72,12 @@ export const icon = (name) =>
     svg("path", { d: SHAPES[name] }),
   );
 
+/** Let calls share the run of `action` that has not finished yet, so that a double click acts once. */
+export function once(action) {
+  let running = null;
+  return (...given) => (running ??= Promise.resolve(action(...given)).finally(() => (running = null)));
+}
+
 /** A button with an icon and a text; `quiet` leaves the text to screen readers and tooltips. */
 export const button = (text, onclick, { symbol, quiet, kind = "", ...more } = {}) =>
   h(
@@ -74,7 +85,7 @@ export const button = (text, onclick, { symbol, quiet, kind = "", ...more } = {}
     {
       type: "button",
       class: `${kind} ${quiet ? "quiet" : ""}`,
-      onclick,
+      onclick: onclick && once(onclick),
       "aria-label": quiet ? text : undefined,
       title: quiet ? text : undefined,
       ...more,
@@ -104,17 +115,19 @@ setInterval(() => {
 const announcer = h("div", { class: "toast", role: "status", "aria-live": "polite" });
 let hiding = 0;
 
-/** Show a short notice; screen readers announce it too. */
-export function tell(text, ...actions) {
+/** Show a short notice, perhaps with a button; screen readers announce it too. An empty text removes it. */
+export function tell(text, offer) {
   if (!announcer.isConnected) document.body.append(announcer);
-  replace(announcer, h("span", {}, text), actions);
-  announcer.classList.add("shown");
+  replace(announcer, h("span", {}, text), offer);
+  announcer.classList.toggle("shown", Boolean(text));
   clearTimeout(hiding);
-  hiding = setTimeout(() => announcer.classList.remove("shown"), actions.length ? 12000 : 5000);
+  hiding = setTimeout(() => announcer.classList.remove("shown"), offer ? 12000 : 5000);
 }
 
-/** An error in the words of the API. */
+/** Show an error's message. */
 export const failure = (error) => h("p", { class: "failure", role: "alert" }, error.message ?? String(error));
+
+export const note = (...content) => h("p", { class: "note" }, content);
 
 /** Stands in for what is being read; it shows only when that takes long. */
 export const waiting = (...more) => h("p", { class: "note waiting" }, "Reading …", more);
@@ -134,43 +147,3 @@ export const table = (label, kind, columns, rows) =>
     { class: `scroll ${kind}`, tabindex: 0, role: "region", "aria-label": label },
     h("table", { class: "events" }, h("thead", {}, h("tr", {}, columns.map((name) => h(name ? "th" : "td", {}, name)))), rows),
   );
-
-/**
- * A modal dialog with a title; resolves when it is closed. `body` gets two functions: `close(result)`,
- * and `cancel()`, which like Escape asks first while `unsaved()` is true.
- */
-export function dialog(title, body, { wide = false, unsaved = () => false } = {}) {
-  return new Promise((resolve) => {
-    const element = h("dialog", { class: wide ? "wide" : "", "aria-label": title });
-    const close = (result) => {
-      element.returnValue = "";
-      resolve(result);
-      element.close();
-    };
-    const cancel = async (event) => {
-      event?.preventDefault();
-      if (!unsaved() || (await mayDiscard())) close();
-    };
-    element.append(
-      h("header", {}, h("h2", {}, title), button("Close", cancel, { symbol: "close", quiet: true })),
-      ...[body(close, cancel)].flat(),
-    );
-    // Browsers ignore a refusal of "cancel" at the second Escape in a row, so the key is handled too.
-    element.addEventListener("keydown", (event) => event.key === "Escape" && cancel(event));
-    // A file input sends "cancel" too, when its picker is closed.
-    element.addEventListener("cancel", (event) => event.target === element && cancel(event));
-    element.addEventListener("close", () => {
-      resolve();
-      element.remove();
-    });
-    document.body.append(element);
-    element.showModal();
-    element.querySelector("[autofocus]")?.focus();
-  });
-}
-
-const mayDiscard = () =>
-  dialog("Discard your changes?", (close) => [
-    h("p", {}, "They are not saved."),
-    h("footer", {}, button("Keep editing", () => close(false), { autofocus: true }), button("Discard", () => close(true), { kind: "danger" })),
-  ]);

@@ -1,6 +1,6 @@
 // The field in which a value is edited: highlighted and checked text, or hexadecimal for binary values.
 
-import { fromHex, fromText, toHex, toText } from "./bytes.js";
+import { equal, fromHex, fromText, toHex, toText } from "./bytes.js";
 import { button, h } from "./dom.js";
 import { LineEnds } from "./line-ends.js";
 import { highlight, jsonFault, languageOf, yamlFault } from "./syntax.js";
@@ -15,35 +15,51 @@ async function faultOf(text, language) {
   return fault ? `Not valid ${language}: ${fault}` : "";
 }
 
+/** The text of a value that can be edited as one; else null. */
+const editable = (bytes) => (bytes && !bytes.includes(0) ? toText(bytes) : null);
+
 /** An editor for `bytes`, the value of the key `name`. */
 export function editor(bytes, name) {
-  const text = toText(bytes);
-  const isText = text !== null && !text.includes("\0");
   const area = h("textarea", {
     rows: 14,
     spellcheck: "false",
-    value: isText ? text : toHex(bytes),
-    "aria-label": isText ? "Value" : "Value in hexadecimal",
     oninput: (event) => edited(event.inputType?.startsWith("history")),
     onscroll: () => (copy.scrollTop = area.scrollTop),
   });
-  const original = area.value;
-  const lineEnds = new LineEnds(isText ? text : original);
   const copy = h("pre", { "aria-hidden": "true" });
   const state = h("span", { role: "status" });
-  const syntax = h("select", { "aria-label": "Syntax" }, ["Text", "JSON", "YAML"].map((each) => h("option", {}, each)));
+  const syntax = h("select", { "aria-label": "Syntax", onchange: convert }, ["Text", "JSON", "YAML", "Hex"].map((each) => h("option", {}, each)));
+  let [isText, lineEnds] = [true, null];
+  load(bytes, editable(bytes));
+  syntax.value = isText ? languageOf(area.value, name) : "Hex";
   // A value keeps its syntax while it is edited; that of plain text follows what is typed.
-  let fixed = isText && languageOf(text, name) !== "Text";
-  syntax.value = languageOf(original, name);
-  syntax.addEventListener("change", () => {
-    fixed = true;
-    look();
-  });
-  const language = () => (isText ? syntax.value : "Hex");
+  let fixed = syntax.value !== "Text";
+  const language = () => syntax.value;
+  const read = () => (isText ? fromText(lineEnds.restore()) : fromHex(area.value));
   const format = button("Format", () => {
     if (!jsonFault(area.value)) area.value = formatJson(area.value);
     edited(false);
   });
+
+  /** Show a value as its `text`, or in hexadecimal if that is null. */
+  function load(value, text) {
+    isText = text !== null;
+    area.value = text ?? toHex(value);
+    area.ariaLabel = isText ? "Value" : "Value in hexadecimal";
+    lineEnds = new LineEnds(text ?? area.value);
+  }
+
+  /** Follow the choice of a syntax; the bytes stay the same. */
+  async function convert() {
+    const value = read();
+    const wantsText = syntax.value !== "Hex";
+    const isRefused = wantsText && !isText && editable(value) === null;
+    if (isRefused) syntax.value = "Hex";
+    else if (wantsText !== isText) load(value, wantsText ? editable(value) : null);
+    fixed = true;
+    await look();
+    if (isRefused) state.textContent = "These bytes are not text.";
+  }
 
   function edited(fromHistory) {
     lineEnds.edited(area.value, area.selectionEnd, fromHistory);
@@ -68,13 +84,13 @@ export function editor(bytes, name) {
   look();
   return {
     area,
-    element: h("div", {}, h("div", { class: "editor" }, copy, area), h("div", { class: "line" }, isText && [syntax, format], state)),
-    changed: () => area.value !== original,
+    element: h("div", {}, h("div", { class: "editor" }, copy, area), h("div", { class: "line" }, syntax, format, state)),
+    changed: () => !read() || !equal(read(), bytes),
     /** What the review must explain because the saved text will differ from the typed one, if anything. */
     remark: () => lineEnds.hasJoinedEnds() && "A CR now stands right before an LF. Both are kept, but they read as one line end, so the empty line between them is not shown.",
     /** Resolves to the syntax error that must be confirmed before the value is saved, if any. */
     doubt: () => faultOf(area.value, language()),
     /** The bytes; null if the text is not valid hexadecimal. */
-    read: () => (isText ? fromText(lineEnds.restore()) : fromHex(area.value)),
+    read,
   };
 }

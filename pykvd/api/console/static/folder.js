@@ -3,13 +3,13 @@
 import { isPlain } from "./api.js";
 import { fromText, prefixRange, show } from "./bytes.js";
 import { showComparison } from "./compare.js";
-import { button, failure, h, only, replace, waiting } from "./dom.js";
+import { showDeleted } from "./deleted.js";
+import { button, failure, h, note, only, replace, waiting } from "./dom.js";
 import { edit, removeAll } from "./edit.js";
 import { counted } from "./format.js";
 import { keepShowing } from "./freshness.js";
 import { showListing } from "./listing.js";
 import { askMoment } from "./moment.js";
-import { showDeleted } from "./past.js";
 import { may, permissions } from "./permissions.js";
 import { addressOf } from "./route.js";
 import { exportFrom, importInto, relocate, upload } from "./transfer.js";
@@ -46,7 +46,7 @@ export function showFolder(pane, heading, route, go) {
     const [allowed, plain] = await Promise.all([permissions(), isPlain()]);
     signal.throwIfAborted();
     if (!may(allowed, "read", ...prefixRange(prefix))) {
-      replace(body, h("p", { class: "note" }, prefix.length ? "Your roles do not let you read all keys here." : "The tree shows the keys that your roles let you read."));
+      replace(body, note(prefix.length ? "Your roles do not let you read all keys here." : "The tree shows the keys that your roles let you read."));
       return;
     }
     replace(
@@ -57,7 +57,7 @@ export function showFolder(pane, heading, route, go) {
         : [tab("Changes since …", "changes", compare), tab("Deleted keys", "deleted", () => go(at({ tab: "deleted" })), only(!plain, "etcd does not list deleted keys; pykvd does"))],
     );
     replace(body);
-    if (query.tab === "deleted") keepShowing(signal, (attempt) => showDeleted(body, prefix, { signal: attempt, query }));
+    if (query.tab === "deleted") keepShowing(signal, (attempt) => showDeleted(body, prefix, { signal: attempt, query }), { afterWrites: true });
     else if (query.tab === "changes") keepShowing(signal, (attempt) => showComparison(body, prefix, { from: Number(query.from), to: revision, signal: attempt, query }));
     else list(allowed);
   }
@@ -65,15 +65,15 @@ export function showFolder(pane, heading, route, go) {
   function list(allowed) {
     const writes = !revision && may(allowed, "write", ...prefixRange(prefix));
     const named = prefix.length > 0;
-    const remove = button("Delete …", () => removeAll(prefix, separator).then(refresh), { symbol: "trash" });
+    const remove = button("Delete …", () => removeAll(prefix, separator), { symbol: "trash" });
     const rename = button("Rename …", () => move(true), { symbol: "edit" });
     const copy = button("Copy …", () => move(false), { symbol: "copy" });
     const save = button("Export …", () => exportFrom(prefix, revision), { symbol: "download" });
     replace(
       tools,
       writes && button("New key", create, { symbol: "plus", kind: "primary" }),
-      writes && button("Upload …", () => upload(prefix, { folder: true }).then(refresh), { symbol: "upload" }),
-      writes && button("Import …", () => importInto(prefix, separator).then(refresh), { symbol: "upload" }),
+      writes && button("Upload …", () => upload(prefix, { folder: true }), { symbol: "upload" }),
+      writes && button("Import …", () => importInto(prefix, separator), { symbol: "upload" }),
       save,
       named && !revision && (allowed.root || allowed.write.length > 0) && copy,
       named && writes && rename,
@@ -83,7 +83,7 @@ export function showFolder(pane, heading, route, go) {
       remove.lastChild.textContent = keys ? `Delete ${counted(keys, "key")} …` : "Delete …";
       for (const each of [remove, rename, copy, save]) each.disabled = !keys;
     };
-    const refresh = showListing(body, route, { go, signal, onCount });
+    showListing(body, route, { go, signal, onCount });
   }
 
   read().catch((error) => signal.aborted || replace(body, failure(error)));

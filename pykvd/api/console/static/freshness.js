@@ -42,10 +42,10 @@ export function expectConfirmation(signal) {
  * `read(signal)` reads and draws; its signal is aborted when the next read begins. `fail(error)` shows
  * why a read failed. If the error is final, `fail` must remove the old data. The read is retried after
  * other errors, and while its revision lies in the future. A view with `everyMs` is also read that
- * often, while the tab is visible.
+ * often, while the tab is visible, and one with `afterWrites` when a dialog has written.
  */
 export class View {
-  constructor({ signal, read, fail, everyMs = null }) {
+  constructor({ signal, read, fail, everyMs = null, afterWrites = false }) {
     this.signal = signal;
     this.read = read;
     this.fail = fail;
@@ -55,6 +55,7 @@ export class View {
     this.timer = 0;
     this.reloadedAt = -Infinity;
     document.addEventListener("interrupted", () => this.reload(), { signal });
+    if (afterWrites) document.addEventListener("written", () => this.refresh(), { signal });
     if (everyMs !== null) document.addEventListener("visibilitychange", () => this.reload(), { signal });
     signal.addEventListener("abort", () => {
       this.cancel();
@@ -107,6 +108,6 @@ export class View {
  * Show a part of the page that does not follow changes, such as a key's history, now and anew after
  * each interruption. `show(signal)` must remove the old contents at once, and show its own errors.
  */
-export function keepShowing(signal, show) {
-  new View({ signal, read: (attempt) => void show(attempt) }).refresh();
+export function keepShowing(signal, show, { afterWrites } = {}) {
+  new View({ signal, read: (attempt) => void show(attempt), afterWrites }).refresh();
 }

@@ -2,8 +2,8 @@
 
 import { call, isSamePair, range, times } from "./api.js";
 import { EMPTY, fromText, prefixRange, show, toBase64, toText } from "./bytes.js";
-import { button, download, failure, h, icon, replace, since, tell, waiting } from "./dom.js";
-import { edit, putting, guarded, remove } from "./edit.js";
+import { button, download, failure, h, icon, note, replace, since, tell, waiting } from "./dom.js";
+import { edit, remove } from "./edit.js";
 import { showFolder } from "./folder.js";
 import { count, hex, seconds, size } from "./format.js";
 import { keepShowing } from "./freshness.js";
@@ -48,14 +48,21 @@ export function mount(root, route, { go }) {
   let searching = null;
   let searched = "";
   let pause = 0;
+  /** Resolves when the first result of the search is known. */
+  let firstResult = null;
   box.addEventListener("input", () => {
     clearTimeout(pause);
     pause = setTimeout(look, 150);
   });
-  box.addEventListener("keydown", (event) => {
+  box.addEventListener("keydown", async (event) => {
     if (event.key === "ArrowDown" || event.key === "Enter") {
       event.preventDefault();
-      const first = found.querySelector("a") ?? tree?.items()[0];
+      // The results on the page may be those of an earlier text.
+      const text = box.value;
+      if (text !== searched) look();
+      await firstResult;
+      if (text !== box.value || document.activeElement !== box) return;
+      const first = text ? found.querySelector("a") : tree?.items()[0];
       if (event.key === "Enter" && first?.href) first.click();
       else first?.focus();
     } else if (event.key === "Escape") {
@@ -65,6 +72,7 @@ export function mount(root, route, { go }) {
   });
 
   function look() {
+    clearTimeout(pause);
     searching?.abort();
     const text = box.value;
     found.hidden = !text;
@@ -75,7 +83,7 @@ export function mount(root, route, { go }) {
     if (!text) return;
     searching = new AbortController();
     const within = route.folder ? route.path : EMPTY;
-    keepShowing(searching.signal, (signal) => search(found, fromText(text), { within, revision: route.revision, signal, query: route.query }));
+    keepShowing(searching.signal, (signal) => (firstResult = search(found, fromText(text), { within, revision: route.revision, signal, query: route.query })));
   }
 
   const travel = button(
@@ -154,16 +162,11 @@ export function mount(root, route, { go }) {
     look();
   }
 
-  const again = () => {
-    given = null;
-    update(route);
-  };
-  document.addEventListener("session", again);
   update(route);
   return {
     update,
     stop() {
-      document.removeEventListener("session", again);
+      clearTimeout(pause);
       tree?.stop();
       shown?.stop();
       searching?.abort();
@@ -215,7 +218,7 @@ function showKey(pane, route, go) {
       chosen = revision;
       go(addressOf(key, false, { ...query, at: revision }), { quiet: true });
     };
-    keepShowing(signal, (attempt) => showHistory(body, key, { chosen, signal: attempt, choose }));
+    keepShowing(signal, (attempt) => showHistory(body, key, { chosen, signal: attempt, choose }), { afterWrites: true });
     return { stop: () => controller.abort() };
   }
 
@@ -258,7 +261,7 @@ function showKey(pane, route, go) {
     if (!current) {
       replace(
         body,
-        h("p", { class: "note" }, deleted ? `Deleted at revision ${deleted}.` : route.revision ? "The key did not exist then." : "There is no such key."),
+        note(deleted ? `Deleted at revision ${deleted}.` : route.revision ? "The key did not exist then." : "There is no such key."),
         writes && h("div", { class: "actions" }, button("Create it", () => edit({ prefix: key }), { symbol: "plus" })),
       );
       return;
@@ -284,7 +287,7 @@ function showKey(pane, route, go) {
         button("Download", () => download(fileName(key), [pair.value]), { symbol: "download" }),
         !route.revision && (allowed.root || allowed.write.length > 0) && button("Copy …", () => move(false), { symbol: "copy" }),
         writes && button("Rename …", () => move(true), { symbol: "edit" }),
-        writes && button("Delete …", () => remove(pair, restore), { symbol: "trash" }),
+        writes && button("Delete …", () => remove(pair), { symbol: "trash" }),
       ),
       viewsOf(pair.value, route.query.as, (name) => go(addressOf(key, false, { ...route.query, as: name }), { quiet: true })),
     );
@@ -318,15 +321,6 @@ function showKey(pane, route, go) {
     if (target) go(addressOf(target, false, query));
   }
 
-  async function restore(pair) {
-    try {
-      await guarded(pair.key, null, [putting(pair.key, pair.value)]);
-      tell(`${show(pair.key)} is restored.`);
-    } catch (error) {
-      tell(error.message);
-    }
-  }
-
   live.refresh();
   return {
     stop() {
@@ -337,7 +331,7 @@ function showKey(pane, route, go) {
 }
 
 /** The value in the view that suits it, with tabs for the others. */
-export function viewsOf(value, chosen, choose = () => {}) {
+function viewsOf(value, chosen, choose = () => {}) {
   const all = views(value);
   const names = Object.keys(all);
   const panel = h("div", { role: "tabpanel", class: "panel" });

@@ -1,10 +1,12 @@
 // Leases with their keys and jobs; locks, semaphores and elections with their holders and waiters.
 
+import { act, paragraphs } from "./act.js";
 import { call, isDenied, isFinal, keysWithLeases, times } from "./api.js";
 import { after, compare, EMPTY, equal, fromBase64, fromText, prefixEnd, show, toBase64, toText } from "./bytes.js";
-import { button, dialog, failure, h, replace, since, table, tell } from "./dom.js";
+import { button, failure, h, note, replace, since, table } from "./dom.js";
 import { count, counted, hex, seconds } from "./format.js";
 import { View } from "./freshness.js";
+import { pager, refill, some } from "./list.js";
 import { may, permissions, readableBelow } from "./permissions.js";
 import { contested, jobStates, line, rank, withJobs } from "./recipes.js";
 import { addressOf } from "./route.js";
@@ -13,7 +15,7 @@ import { preview } from "./value.js";
 const LOOK_MS = 3000;
 /** How many leases one refresh asks about. */
 const SHOWN = 100;
-/** How many keys one refresh reads to find the leases of a restricted user. */
+/** How many keys one refresh reads to find leases by their keys. */
 const SCANNED = 10000;
 const PAGE = 1000;
 const SLASH = 0x2f;
@@ -45,10 +47,10 @@ function rangesAfter(pairs, end, others) {
   return endsEarlier ? [[behind, end], ...others, [next, behind]] : [...others, [next, end]];
 }
 
-/** The leases of the keys that the user may read: `{all, limit, partial}`, where `limit` explains that. */
-async function ownLeases(signal) {
+/** The leases of the keys below `prefix` that the user may read: `{keys, partial}`, where `keys` has those of each lease. */
+async function leasesOfKeys(prefix, signal) {
   const keys = new Map();
-  let ranges = [...readableBelow(await permissions(), EMPTY)];
+  let ranges = [...readableBelow(await permissions(), prefix)];
   for (let left = SCANNED; ranges.length && left > 0; ) {
     const [start, end] = ranges.shift();
     const { pairs, count: inRange } = await keysWithLeases({ key: toBase64(start), range_end: toBase64(end), limit: PAGE }, { signal });
@@ -58,26 +60,30 @@ async function ownLeases(signal) {
     left -= pairs.length;
     if (inRange > PAGE) ranges = rangesAfter(pairs, end, ranges);
   }
-  const partial = ranges.length > 0;
-  const limit = `Only the leases of ${partial ? `about ${count(SCANNED)} of ` : ""}the keys that your roles let you read are shown.`;
-  const all = [...keys].map(([ID, own]) => ({ ID, own: own.sort(compare), rank: rank(ID, own) }));
-  return { all: all.sort((a, b) => a.rank - b.rank), limit, partial };
+  return { keys, partial: ranges.length > 0 };
 }
 
-async function leases(signal) {
+/** The leases whose ID or key has `text`, those of locks first, as `{matches, alive, limit, partial}`; `limit` says what may be missing. */
+async function findLeases(text, signal) {
   // The server refuses the list if any lease has a key that the user may not read.
-  const { all, limit = "", partial } = await call("lease/leases", {}, { signal }).then(
-    (reply) => ({ all: reply.leases ?? [] }),
-    (error) => (isDenied(error) ? ownLeases(signal) : Promise.reject(error)),
+  const listed = await call("lease/leases", {}, { signal }).then(
+    (reply) => (reply.leases ?? []).map(({ ID }) => ID),
+    (error) => (isDenied(error) ? null : Promise.reject(error)),
   );
-  const found = await Promise.all(
-    all.slice(0, SHOWN).map(async ({ ID, own }) => {
-      const reply = await call("lease/timetolive", { ID, keys: !own }, { signal });
-      const keys = own ?? (reply.keys ?? []).map(fromBase64).sort(compare);
-      return { id: ID, ttl: Number(reply.TTL ?? -1), granted: Number(reply.grantedTTL ?? 0), keys, entries: withJobs(keys) };
-    }),
-  );
-  return { total: all.length, alive: new Set(all.map(({ ID }) => ID)), limit, partial, found: found.filter(({ ttl }) => ttl >= 0) };
+  const { keys = new Map(), partial } = !listed || listed.length > SHOWN || text ? await leasesOfKeys(EMPTY, signal) : {};
+  if (text && partial) for (const [id, own] of (await leasesOfKeys(fromText(text), signal)).keys) keys.set(id, own);
+  const all = (listed ?? [...keys.keys()]).map((id) => ({ id, own: listed ? null : keys.get(id), rank: rank(id, keys.get(id) ?? []) }));
+  const matches = all.filter(({ id }) => !text || [hex(id), ...(keys.get(id) ?? []).map(show)].some((name) => name.includes(text)));
+  const scope = `${partial ? `about ${count(SCANNED)} of ` : ""}the keys`;
+  const limit = listed ? (partial ? `Only ${scope} were searched; type the start of a key to find another.` : "") : `Only the leases of ${scope} that your roles let you read are shown.`;
+  return { matches: matches.sort((a, b) => a.rank - b.rank || Number(BigInt(a.id) - BigInt(b.id))), alive: new Set(all.map(({ id }) => id)), limit, partial };
+}
+
+/** A lease's times and keys. `own` are its keys for a user who may not list them. */
+async function readLease({ id, own }, signal) {
+  const reply = await call("lease/timetolive", { ID: id, keys: !own }, { signal });
+  const keys = (own ?? (reply.keys ?? []).map(fromBase64)).sort(compare);
+  return { id, own, ttl: Number(reply.TTL ?? -1), granted: Number(reply.grantedTTL ?? 0), keys, entries: withJobs(keys), locks: [] };
 }
 
 /** Give the listed entries that hide a job their `mark`, one of `MARKS`. */
@@ -86,6 +92,8 @@ async function describeMarks(found, allowed, signal) {
   const states = await jobStates(marks.filter(({ job }) => may(allowed, "read", job)), signal);
   for (const each of marks) each.mark = MARKS[states.get(each) ?? "unknown"];
 }
+
+const mayRevoke = (lease, allowed) => lease.keys.every((key) => may(allowed, "write", key));
 
 const link = (key) => h("a", { href: addressOf(key, false) }, show(key));
 
@@ -96,7 +104,10 @@ export function mount(root) {
   const state = h("div", {});
   const held = h("div", { class: "cards" });
   const rows = h("tbody", {});
-  const note = h("p", { class: "note" });
+  const remarks = h("p", { class: "note" });
+  const view = new View({ signal: controller.signal, read, fail, everyMs: LOOK_MS, afterWrites: true });
+  const pages = pager("lease", SHOWN, () => view.refresh());
+  const box = h("input", { type: "search", placeholder: "Find by key or lease ID", "aria-label": "Find leases and locks", "aria-keyshortcuts": "/", oninput: () => view.refresh() });
   const limits = h("p", { class: "note limits" });
   replace(
     root,
@@ -105,47 +116,52 @@ export function mount(root) {
       { class: "sheet" },
       h("h1", {}, "Leases, locks, elections"),
       state,
+      h("div", { class: "line pager" }, box),
       limits,
       h("h2", {}, "Locks, semaphores and elections"),
       held,
       h("h2", {}, "Leases"),
-      note,
+      remarks,
+      pages.element,
       table("Leases", "leases", ["Lease", "Expires in", "TTL", "Keys", ""], rows),
     ),
   );
 
   async function read(signal) {
-    const { total, alive, limit, partial, found } = await leases(signal);
+    const { matches, alive, limit, partial } = await findLeases(box.value, signal);
+    const shown = pages.page(matches);
+    const found = (await Promise.all(shown.map((each) => readLease(each, signal)))).filter(({ ttl }) => ttl >= 0);
     const allowed = await permissions();
     await describeMarks(found, allowed, signal);
-    limits.textContent = limit;
-    note.textContent = total > SHOWN ? `${SHOWN} of ${count(total)}` : total || partial ? counted(total, "lease") : "There are none.";
-    replace(rows, found.toSorted((a, b) => a.ttl - b.ttl).map((lease) => row(lease, allowed)));
     const names = contested(found).filter((name) => may(allowed, "read", name, prefixEnd(name)));
-    const cards = (await Promise.all(names.map((name) => lockCard(name, found, alive, signal)))).filter(Boolean);
+    const cards = (await Promise.all(names.map((name) => lockCard(name, found, alive, allowed, signal)))).filter(Boolean);
     const none = !cards.length && (partial ? "None is among the keys that were read." : "No lock or semaphore is held, and no election has a leader.");
-    const remark = total > SHOWN ? `Only those of the ${SHOWN} leases below are shown.` : none;
-    replace(held, cards, remark && h("p", { class: "note" }, remark));
+    const remark = shown.length < alive.size ? "Only those of the leases below are shown." : none;
+    signal.throwIfAborted();
+    refill(limits, limit);
+    refill(remarks, box.value ? `${count(matches.length)} of ${counted(alive.size, "lease")} found.` : !matches.length && !partial && "There are none.");
+    refill(rows, found.map((lease) => row(lease, allowed)));
+    refill(held, cards, remark && note(remark));
     replace(state);
   }
 
   function fail(error) {
     replace(state, failure(error));
-    if (isFinal(error)) for (const part of [held, note, rows]) replace(part);
+    if (isFinal(error)) for (const part of [held, remarks, rows]) replace(part);
   }
 
   const row = (lease, allowed) =>
     h(
       "tr",
-      {},
+      { "data-key": lease.id },
       h("td", {}, h("code", {}, hex(lease.id))),
       h("td", { "data-label": "Expires in" }, seconds(lease.ttl)),
       h("td", { "data-label": "TTL" }, seconds(lease.granted)),
       h("td", { class: "content" }, lease.entries.slice(0, KEYS).map(entry), lease.entries.length > KEYS && `and ${count(lease.entries.length - KEYS)} more`),
-      h("td", {}, lease.keys.every((key) => may(allowed, "write", key)) && button("Revoke …", () => revoke(lease))),
+      h("td", {}, mayRevoke(lease, allowed) && button("Revoke …", () => revoke(lease))),
     );
 
-  new View({ signal: controller.signal, read, fail, everyMs: LOOK_MS }).refresh();
+  view.refresh();
   return { update() {}, stop: () => controller.abort() };
 }
 
@@ -160,36 +176,42 @@ function clientOf(pair, lease) {
   return other ? `Owner of ${show(other)}` : "Unnamed client";
 }
 
-/** One lock, semaphore or election: its contenders in the order in which they came. */
-async function lockCard(name, found, alive, signal) {
+/** One lock, semaphore or election: its contenders in the order in which they came. Adds their places to the `locks` of their leases. */
+async function lockCard(name, found, alive, allowed, signal) {
   const contenders = await line(name, found, alive, signal);
   if (!contenders) return null;
   const { places, holders, waiters, blocker, partial } = contenders;
   const listed = waiters.slice(0, WAITERS);
   const known = await times([...holders, ...listed].map((pair) => pair.created));
+  const title = show(name.subarray(0, -1));
+  const leaseOf = (pair) => found.find(({ id }) => id === pair.lease);
+  for (const pair of [...holders, ...waiters]) {
+    leaseOf(pair)?.locks.push(`${clientOf(pair, leaseOf(pair))} ${holders.includes(pair) ? "loses" : "stops waiting for"} ${title}.`);
+  }
   const who = (pair) => {
-    const lease = found.find(({ id }) => id === pair.lease);
+    const lease = leaseOf(pair);
     return h(
       "li",
-      {},
+      { "data-key": toBase64(pair.key) },
       h("a", { href: addressOf(pair.key, false) }, clientOf(pair, lease)),
       known.has(pair.created) && h("span", { class: "badge" }, "requested ", since(known.get(pair.created))),
       h("small", {}, `lease ${hex(pair.lease)}`, lease && `, TTL ${seconds(lease.granted)}`),
+      lease && holders.includes(pair) && mayRevoke(lease, allowed) && button("Break …", () => revoke(lease)),
     );
   };
   const list = (kind, title, items) => [h("p", { class: kind }, title), h("ul", { class: "holders" }, items)];
   const waiting = `${blocker ? count(waiters.length) : counted(waiters.length, "other")} wait${waiters.length === 1 ? "s" : ""}`;
   return h(
     "section",
-    { class: "card", "aria-label": show(name) },
-    h("h3", {}, show(name.subarray(0, -1))),
+    { class: "card", "aria-label": show(name), "data-key": toBase64(name) },
+    h("h3", {}, title),
     blocker
       ? list("role", "Blocked by another key below this name", h("li", {}, link(blocker.key)))
       : list("role leads", places === 1 ? "Held by" : `Held by ${count(holders.length)} of ${count(places)}`, holders.map(who)),
-    waiters.length ? list("role", waiting, listed.map(who)) : h("p", { class: "note" }, "No waiters."),
+    waiters.length ? list("role", waiting, listed.map(who)) : note("No waiters."),
     // Its keys are those of a lock.
-    blocker && h("p", { class: "note" }, "If this is a semaphore of 1, that key does not block it, and the first client holds it."),
-    partial && h("p", { class: "note" }, "This name has too many keys to read them all, so an earlier holder may be missing."),
+    blocker && note("If this is a semaphore of 1, that key does not block it, and the first client holds it."),
+    partial && note("This name has too many keys to read them all, so an earlier holder may be missing."),
   );
 }
 
@@ -197,25 +219,18 @@ async function lockCard(name, found, alive, signal) {
 function effects({ keys, entries }) {
   if (!keys.length) return "No key is attached to it.";
   const found = new Set(entries.map(({ job, mark }) => (job ? mark?.effect : "Locks, semaphores and elections that it holds go to the next waiter.")));
-  return [`This deletes ${counted(keys.length, "key")} at once.`, ...found].filter(Boolean).join(" ");
+  return [`This deletes ${counted(keys.length, "key")} at once: ${some(keys.map(show))}.`, ...found].filter(Boolean).join(" ");
 }
 
-const revoke = (lease) =>
-  dialog(`Revoke the lease ${hex(lease.id)}?`, (close) => {
-    const told = h("div", {});
-    const go = async () => {
-      try {
-        await call("lease/revoke", { ID: lease.id });
-        close();
-        tell(`The lease is revoked; ${counted(lease.keys.length, "key")} deleted.`);
-      } catch (error) {
-        replace(told, failure(error));
-      }
-    };
-    return [
-      told,
-      h("p", {}, effects(lease)),
-      h("footer", {}, button("Cancel", () => close()), button("Revoke", go, { kind: "danger", autofocus: true })),
-    ];
-  });
-
+function revoke(lease) {
+  const review = (shown) => ({ content: paragraphs(...shown.locks, effects(shown)), action: "Revoke", kind: "danger", write: ({ signal }) => write(shown, signal) });
+  const write = async (shown, signal) => {
+    const now = await readLease(shown, signal);
+    if (now.ttl < 0) return { done: "The lease has ended." };
+    const known = new Set(shown.keys.map(toBase64));
+    if (now.keys.some((key) => !known.has(toBase64(key)))) return { ...review({ ...now, locks: shown.locks }), notice: "The lease has got further keys; nothing was revoked. Review them first." };
+    await call("lease/revoke", { ID: lease.id });
+    return { done: `The lease is revoked; ${counted(now.keys.length, "key")} deleted.` };
+  };
+  return act(`Revoke the lease ${hex(lease.id)}?`, review(lease));
+}

@@ -1,9 +1,10 @@
 // The keys below a prefix as a table, a page at a time, with a search in their values.
 
 import { below, range, times } from "./api.js";
-import { after, equal, fromAddress, prefixRange, show, startsWith, toAddress, toBase64 } from "./bytes.js";
+import { after, compare, fromAddress, prefixRange, show, startsWith, toAddress, toBase64 } from "./bytes.js";
 import { button, failure, h, icon, replace, since, table, waiting } from "./dom.js";
-import { count, counted, hex, size } from "./format.js";
+import { counted, hex, size } from "./format.js";
+import { refill, span } from "./list.js";
 import { Live } from "./live.js";
 import { addressOf } from "./route.js";
 import { scan } from "./scan.js";
@@ -57,7 +58,7 @@ async function readPage(prefix, cursor, { reverse, text, revision, signal, goesO
   return done(false);
 }
 
-/** Show the table in `root`; returns a function that reads it again. `onCount` gets the number of keys. */
+/** Show the table in `root`. `onCount` gets the number of keys. */
 export function showListing(root, route, { go, signal, onCount }) {
   const { path: prefix, query, revision } = route;
   const [start, end] = prefixRange(prefix);
@@ -71,28 +72,31 @@ export function showListing(root, route, { go, signal, onCount }) {
   const empty = h("div", { class: "note" }, waiting());
   replace(root, tools, table("Keys of the folder", "listing", ["Key", "Value", "Size", "Lease", "Modified"], rows), empty);
   let page = null;
-  let level = null;
   /** The page to show: `{cursor, reverse, isNew}`. It is new from the user's choice until it has been read. */
   let target = null;
   let isReading = false;
   let typing = 0;
   let refreshing = 0;
 
-  // A search is not repeated at each write; it may read much.
-  const watched = () => (box.value || !page ? [] : [{ level, key: toBase64(page.from ?? start), range_end: toBase64(page.to ?? end) }]);
+  const isShown = (key) => compare(key, page.from ?? start) >= 0 && (!page.to || compare(key, page.to) < 0);
+  // The whole folder is followed, because a key on any page changes the total.
+  const level = { apply: ({ pair }) => pair.modified > page.revision && (pair.version <= 1 || isShown(pair.key)) && refresh() };
+  const watched = () => (page ? [{ level, ...below(prefix) }] : []);
   const live = new Live({ signal, ranges: watched, read: (attempt) => read(target, attempt), fail, isPast: revision > 0 });
   signal.addEventListener("abort", () => clearTimeout(typing));
+  document.addEventListener("written", () => box.value && live.refresh(), { signal });
   box.addEventListener("input", () => {
     clearTimeout(typing);
     typing = setTimeout(() => turn(null), TYPING_MS);
   });
 
-  /** Read the page again soon; the writes of that time share one read. */
+  /** Read the page again soon; the writes of that time share one read. A search may read much, so only its total is renewed. */
   function refresh() {
     refreshing ||= setTimeout(() => {
       refreshing = 0;
       if (signal.aborted) return;
       if (isReading) refresh();
+      else if (box.value) range({ ...below(prefix), count_only: true }, { signal }).then((reply) => drawTotal(reply.count), () => {});
       else live.refresh();
     }, REFRESH_MS);
   }
@@ -120,16 +124,10 @@ export function showListing(root, route, { go, signal, onCount }) {
       times(found.rows.map((row) => row.modified)),
     ]);
     attempt.throwIfAborted();
-    const moved = isNew || !equal(page.to ?? end, found.to ?? end);
-    page = found;
+    page = { ...found, before, text: options.text };
     target = { cursor: page.from, reverse: false, isNew: false };
-    draw(total, before, known, options.text);
-    onCount(total);
-    if (moved) {
-      // A new level is watched from its own revision on.
-      level = { apply: ({ pair }) => pair.modified > page.revision && refresh() };
-      live.renew();
-    }
+    refill(rows, page.rows.map((row) => line(row, known.get(row.modified))));
+    drawTotal(total);
     level.revision = page.revision;
     if (isNew && (page.from || options.text || location.hash.match(/[?&](start|value)=/))) {
       go(addressOf(prefix, true, { ...query, start: page.from && toAddress(page.from), value: options.text }), { quiet: true });
@@ -150,13 +148,11 @@ export function showListing(root, route, { go, signal, onCount }) {
     root.removeAttribute("aria-busy");
   }
 
-  function draw(total, before, known, text) {
-    const focused = rows.contains(document.activeElement) && document.activeElement.href;
-    replace(rows, page.rows.map((row) => line(row, known.get(row.modified))));
-    if (focused) [...rows.querySelectorAll("a")].find((link) => link.href === focused)?.focus();
-    const span = `${count(before + 1)}–${count(before + page.seen)} of ${count(total)}`;
-    state.textContent = !page.seen ? "" : text ? `Found in ${counted(page.rows.length, "value")}; searched ${span}` : span;
-    previous.disabled = !before;
+  function drawTotal(total) {
+    onCount(total);
+    const seen = span(page.before, page.seen, total);
+    refill(state, page.seen > 0 && (page.text ? `Found in ${counted(page.rows.length, "value")}; searched ${seen}` : seen));
+    previous.disabled = !page.before;
     next.disabled = !page.to;
     tools.hidden = !total;
     const none = revision || prefix.length ? "No keys here." : "The store is empty. Create a key here, or write one with pykvctl put.";
@@ -166,7 +162,7 @@ export function showListing(root, route, { go, signal, onCount }) {
   const line = (row, written) =>
     h(
       "tr",
-      {},
+      { "data-key": toBase64(row.key) },
       h("td", { class: "name" }, h("a", { href: addressOf(row.key, false, query) }, show(row.key.subarray(prefix.length)) || show(row.key))),
       h("td", { class: "content" }, h("div", {}, row.content)),
       h("td", {}, size(row.size)),
@@ -176,5 +172,4 @@ export function showListing(root, route, { go, signal, onCount }) {
 
   const cursor = fromAddress(route.listing.start);
   turn(cursor.length > prefix.length && startsWith(cursor, prefix) ? cursor : null);
-  return refresh;
 }

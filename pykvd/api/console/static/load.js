@@ -1,13 +1,18 @@
 // Who causes the load: clients, users or prefixes over all members, and the last slow requests.
 
 import { call, isDenied } from "./api.js";
-import { failure, h, replace, since, table } from "./dom.js";
+import { failure, h, note, replace, since, table } from "./dom.js";
 import { count, seconds, size } from "./format.js";
 import { View } from "./freshness.js";
+import { pager, refill } from "./list.js";
 
 /** The server answers after it has sampled for this long. */
 const SAMPLE_S = 2;
-const GROUPS = { CLIENT: "Client", USER: "User", PREFIX: "Prefix" };
+/** The most rows that the server reports. */
+const MOST = 1000;
+const ROWS = 20;
+const SLOW = 50;
+const GROUPS = { CLIENT: "Client host", CONNECTION: "Connection", USER: "User", PREFIX: "Prefix" };
 const percent = new Intl.NumberFormat(undefined, { style: "percent", maximumFractionDigits: 1 });
 
 /** Keys and names with their control and direction characters spelled out. */
@@ -15,10 +20,18 @@ const visible = (text = "") => text.replace(/[\p{Cc}\p{Cf}]/gu, (each) => `\\u{$
 
 const cell = (label, ...content) => h("td", { "data-label": label }, content);
 
+function sum(name, rows) {
+  const total = (field) => [field, rows.reduce((all, row) => all + Number(row[field] ?? 0), 0)];
+  return { name, ...Object.fromEntries(["requests", "bytes", "time_us", "watches"].map(total)), members: [...new Set(rows.flatMap((row) => row.members))] };
+}
+
+/** Add up the connections of each host: a client that connects for each request has a small share in many rows. */
+const byHost = (rows) => [...Map.groupBy(rows, ({ name }) => name.replace(/:\d+$/, ""))].map(([host, own]) => sum(host, own)).sort((a, b) => b.time_us - a.time_us);
+
 const usageRow = (row) =>
   h(
     "tr",
-    {},
+    { "data-key": row.name },
     h("td", { class: "content" }, h("code", {}, visible(row.name))),
     cell("Requests/s", count(Math.round(Number(row.requests ?? 0) / SAMPLE_S))),
     cell("Bytes/s", size(Number(row.bytes ?? 0) / SAMPLE_S)),
@@ -30,7 +43,7 @@ const usageRow = (row) =>
 const slowRow = (each) =>
   h(
     "tr",
-    {},
+    { "data-key": each.time_ns },
     h("td", {}, since(Number(each.time_ns) / 1e6)),
     cell("Duration", seconds(Number(each.took_us ?? 0) / 1e6)),
     cell("Member", visible(each.member)),
@@ -46,6 +59,8 @@ export function mount(root) {
   const state = h("div", {});
   const usage = h("div", {});
   const slow = h("div", {});
+  let sample = null;
+  const pages = pager("row", ROWS, () => drawUsage());
   const choice = h("select", {}, Object.entries(GROUPS).map(([value, title]) => h("option", { value }, title)));
   choice.addEventListener("change", restart);
   replace(
@@ -56,60 +71,61 @@ export function mount(root) {
       h("h1", {}, "Load"),
       state,
       h("h2", {}, "Busiest now"),
-      h("p", { class: "note" }, "Sampled on all members while this page is open. A time of 100% equals one fully busy member."),
+      note("Sampled on all members while this page is open. A time of 100% equals one fully busy member."),
       h("p", {}, h("label", {}, "By ", choice)),
       usage,
+      pages.element,
       h("h2", {}, "Slow requests"),
       slow,
     ),
   );
 
   async function showSlow(signal) {
-    const { requests = [] } = await call("overview/slow", { limit: 50 }, { signal });
+    const { requests = [] } = await call("overview/slow", { limit: SLOW }, { signal });
     const columns = ["When", "Duration", "Member", "Client", "User", "Method", "Size", "Request"];
     const rows = h("tbody", {}, requests.toReversed().map(slowRow));
-    replace(slow, requests.length ? table("Slow requests", "slow", columns, rows) : h("p", { class: "note" }, "There are none."));
+    const remark = requests.length ? requests.length === SLOW && `Only the last ${SLOW} are shown; the members' logs have the others.` : "There are none.";
+    refill(slow, requests.length > 0 && table("Slow requests", "slow", columns, rows), remark && note(remark));
   }
 
-  async function showUsage(signal) {
-    const by = choice.value;
-    const { rows = [], silent = [] } = await call("overview/top", { by, milliseconds: SAMPLE_S * 1000 }, { signal });
-    const columns = [GROUPS[by], "Requests/s", "Bytes/s", "Time", "Watches", "Members"];
-    replace(
+  function drawUsage() {
+    const { rows = [], silent = [] } = sample;
+    const columns = [GROUPS[choice.value], "Requests/s", "Bytes/s", "Time", "Watches", "Members"];
+    const shown = pages.page(choice.value === "CLIENT" ? byHost(rows) : rows);
+    const parts = [h("tbody", {}, shown.map(usageRow)), h("tfoot", {}, usageRow(sum("Total", rows)))];
+    refill(
       usage,
-      rows.length ? table("Busiest now", "usage", columns, h("tbody", {}, rows.map(usageRow))) : h("p", { class: "note" }, "No requests and no watches."),
-      silent.length > 0 && h("p", { class: "note" }, `No response from ${visible(silent.join(", "))}.`),
+      rows.length ? table("Busiest now", "usage", columns, parts) : note("No requests and no watches."),
+      rows.length === MOST && note(`Only the ${count(MOST)} busiest connections, users or prefixes are counted, so the total is too low.`),
+      silent.length > 0 && note(`No response from ${visible(silent.join(", "))}.`),
     );
   }
 
   async function read(signal) {
     await showSlow(signal);
     replace(state);
-    await showUsage(signal);
+    const by = choice.value === "CONNECTION" ? "CLIENT" : choice.value;
+    sample = await call("overview/top", { by, milliseconds: SAMPLE_S * 1000, limit: MOST }, { signal });
+    drawUsage();
   }
 
   function fail(error) {
     replace(state, isDenied(error) ? h("p", { class: "note limits" }, "Only users with the root role can see the load.") : failure(error));
     replace(usage);
     replace(slow);
-    // Each refusal is a line in the audit log, so ask again only after another login.
+    pages.page([]);
+    // Each refusal is a line in the audit log, so ask again only when the rights have changed.
     if (isDenied(error)) controller.abort();
   }
 
   function restart() {
     controller.abort();
     controller = new AbortController();
-    replace(usage, h("p", { class: "note" }, "Sampling …"));
+    replace(usage, note("Sampling …"));
+    pages.page([]);
     new View({ signal: controller.signal, read, fail, everyMs: 0 }).refresh();
   }
 
-  document.addEventListener("session", restart);
   restart();
-  return {
-    update() {},
-    stop() {
-      controller.abort();
-      document.removeEventListener("session", restart);
-    },
-  };
+  return { update() {}, stop: () => controller.abort() };
 }

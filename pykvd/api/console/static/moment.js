@@ -1,7 +1,8 @@
 // Asks for a moment of the past: an age, a time, or a revision.
 
+import { act, field } from "./act.js";
 import { isPlain } from "./api.js";
-import { button, dialog, failure, h, only } from "./dom.js";
+import { button, h, only } from "./dom.js";
 import { revisionAt } from "./past.js";
 
 const AGES = [
@@ -14,32 +15,20 @@ const AGES = [
 /** Resolves to a revision, or to nothing if the dialog is closed. */
 export async function askMoment(title) {
   const timeless = only(!(await isPlain()), "etcd does not record times; pykvd does");
-  return dialog(title, (close) => {
-    const told = h("div", {});
-    const settle = async (find) => {
-      try {
-        close(await find());
-      } catch (error) {
-        told.replaceChildren(failure(error));
-      }
-    };
-    const when = h("input", { type: "datetime-local", step: 1, ...timeless });
-    const revision = h("input", { type: "number", min: 1 });
-    const send = (event) => {
-      event.preventDefault();
-      const number = Number(revision.value);
-      if (number >= 1) close(number);
-      else if (when.value) settle(() => revisionAt(new Date(when.value).getTime()));
-      else told.replaceChildren(failure({ message: "Enter a time or a revision." }));
-    };
-    return h(
-      "form",
-      { onsubmit: send, novalidate: true },
-      told,
-      h("div", { class: "actions" }, AGES.map(([text, age]) => button(text, () => settle(() => revisionAt(Date.now() - age * 1000)), timeless))),
-      h("label", { class: "field" }, "Time", when),
-      h("label", { class: "field" }, "or revision", revision),
-      h("footer", {}, button("Show", undefined, { type: "submit", kind: "primary" })),
-    );
-  });
+  const when = h("input", { type: "datetime-local", step: 1, ...timeless });
+  const revision = h("input", { type: "number", min: 1 });
+  let pressedAge = 0;
+  const choose = (age) => {
+    pressedAge = age;
+    when.value = revision.value = "";
+    when.form.requestSubmit();
+  };
+  const read = async () => {
+    const moment = pressedAge ? Date.now() - pressedAge * 1000 : new Date(when.value).getTime();
+    pressedAge = 0;
+    if (!revision.value && Number.isNaN(moment)) throw new Error("Enter a time or a revision.");
+    return { done: "", value: Number(revision.value) || (await revisionAt(moment)) };
+  };
+  const ages = h("div", { class: "actions" }, AGES.map(([text, age]) => button(text, () => choose(age), timeless)));
+  return act(title, { content: [ages, field("Time", when), field("or revision", revision)], action: "Show", read });
 }

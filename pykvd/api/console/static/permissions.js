@@ -7,8 +7,12 @@ import { after, compare, equal, fromBase64, prefixRange, startsWith } from "./by
 const ALL = { root: true, read: [], write: [] };
 const NO_SUCH_USER = "etcdserver: user name not found";
 
-let known = { user: null, permissions: ALL };
-for (const event of ["revoked", "interrupted"]) document.addEventListener(event, () => (known.user = null));
+const POLL_MS = 5000;
+
+let known = { user: null, permissions: ALL, isFresh: false };
+for (const event of ["revoked", "interrupted", "hashchange"]) addEventListener(event, () => (known.isFresh = false), { capture: true });
+// The server announces no new rights. A failure here is left to the page's own reads to report.
+setInterval(() => session.user && !session.isAsking && !document.hidden && readPermissions({ inBackground: true, waits: false }).catch(() => {}), POLL_MS);
 
 const ending = (end) => end.length === 1 && end[0] === 0;
 
@@ -31,16 +35,20 @@ export function rangesOf(perm) {
   return found;
 }
 
-/** Read the permissions of the user who is logged in; without auth everything is allowed. */
+/** The permissions of the user who is logged in; without auth everything is allowed. */
 export async function permissions() {
+  if (!session.user) return ALL;
+  return known.isFresh && known.user === session.user ? known.permissions : readPermissions();
+}
+
+/** Ask the server. If the permissions have changed, the event "revoked" begins the page anew. */
+async function readPermissions(options) {
   const { user } = session;
-  if (known.user === user) return known.permissions;
-  if (!user) return ALL;
   let roles;
   try {
-    ({ roles = [] } = await call("auth/user/get", { name: user }));
+    ({ roles = [] } = await call("auth/user/get", { name: user }, options));
   } catch (error) {
-    if (error.message !== NO_SUCH_USER) throw error;
+    if (error.reason !== NO_SUCH_USER) throw error;
     // The store was restored from before the user, and asks for no login.
     session.leave();
     document.dispatchEvent(new Event("session"));
@@ -49,12 +57,14 @@ export async function permissions() {
   const found = { root: roles.includes("root"), read: [], write: [] };
   if (!found.root) {
     for (const role of roles) {
-      const { read, write } = rangesOf((await call("auth/role/get", { role })).perm);
+      const { read, write } = rangesOf((await call("auth/role/get", { role }, options)).perm);
       found.read.push(...read);
       found.write.push(...write);
     }
   }
-  known = { user, permissions: found };
+  const hasChanged = known.user === user && JSON.stringify(known.permissions) !== JSON.stringify(found);
+  known = { user, permissions: found, isFresh: true };
+  if (hasChanged) document.dispatchEvent(new Event("revoked"));
   return found;
 }
 

@@ -1,41 +1,39 @@
 // The quotas of prefixes, on the cluster's page: their use, and dialogs to set and delete them.
 
+import { act, confirm, field, paragraphs, PREFIX } from "./act.js";
 import { call, isLacking } from "./api.js";
 import { fromBase64, fromShown, show, toBase64 } from "./bytes.js";
-import { button, failure, h, replace, table } from "./dom.js";
+import { button, failure, h, note, table } from "./dom.js";
 import { count, size } from "./format.js";
-import { confirm } from "./maintenance.js";
+import { refill } from "./list.js";
 
 const UNITS = [["GB", 1e9], ["MB", 1e6], ["kB", 1e3], ["bytes", 1]];
 
 const nameOf = (quota) => show(fromBase64(quota.prefix)) || "all keys";
 
-/** Fill `container` with the quotas; it is redrawn only if they changed, so that the focus stays. */
+const listQuotas = async (signal) => (await call("quota/list", {}, { signal })).quotas ?? [];
+
+/** A quota's limits in words. */
+const limits = (quota) =>
+  quota ? `${[quota.max_bytes && `${count(quota.max_bytes)} bytes`, quota.max_keys && `${count(quota.max_keys)} keys`].filter(Boolean).join(" and ") || "no limit"}${quota.warn ? ", warning only" : ""}` : "none";
+
+/** Fill `container` with the quotas. */
 export async function drawQuotas(container, admin, signal) {
-  const again = () => drawQuotas(container, admin, signal);
-  let quotas;
   try {
-    ({ quotas = [] } = await call("quota/list", {}, { signal }));
+    const quotas = await listQuotas(signal);
+    refill(
+      container,
+      quotas.length
+        ? table("Quotas", "quotas", ["Prefix", "Bytes", "Keys", "State", ""], h("tbody", {}, quotas.map((quota) => row(quota, admin))))
+        : note("No prefix has a quota."),
+      admin && h("div", { class: "actions", "data-key": "actions" }, button("Set a quota …", () => edit(quotas), { symbol: "plus", title: "Limit a prefix" })),
+    );
   } catch (error) {
-    delete container.dataset.state;
-    if (!signal.aborted) replace(container, isLacking(error) ? h("p", { class: "note" }, "This server has no quotas for prefixes.") : failure(error));
-    return;
+    if (!signal.aborted) refill(container, isLacking(error) ? note("This server has no quotas for prefixes.") : failure(error));
   }
-  const state = JSON.stringify([quotas, admin]);
-  if (container.dataset.state === state) return;
-  container.dataset.state = state;
-  const focused = container.contains(document.activeElement) && document.activeElement.title;
-  replace(
-    container,
-    quotas.length
-      ? table("Quotas", "quotas", ["Prefix", "Bytes", "Keys", "State", ""], h("tbody", {}, quotas.map((quota) => row(quota, admin, again))))
-      : h("p", { class: "note" }, "No prefix has a quota."),
-    admin && h("div", { class: "actions" }, button("Set a quota …", () => edit(null, again), { symbol: "plus", title: "Limit a prefix" })),
-  );
-  if (focused) [...container.querySelectorAll("button")].find((each) => each.title === focused)?.focus();
 }
 
-function row(quota, admin, again) {
+function row(quota, admin) {
   const name = nameOf(quota);
   const use = (label, used, most, write) =>
     h(
@@ -47,7 +45,7 @@ function row(quota, admin, again) {
     );
   return h(
     "tr",
-    {},
+    { "data-key": name },
     h("td", { class: "name" }, quota.prefix ? h("code", {}, name) : name),
     use("Bytes", Number(quota.used_bytes ?? 0), Number(quota.max_bytes ?? 0), size),
     use("Keys", Number(quota.used_keys ?? 0), Number(quota.max_keys ?? 0), count),
@@ -55,52 +53,57 @@ function row(quota, admin, again) {
     h(
       "td",
       {},
-      admin && button(`Edit the quota of ${name}`, () => edit(quota, again), { symbol: "edit", quiet: true }),
-      admin && button(`Delete the quota of ${name}`, () => remove(quota, again), { symbol: "trash", quiet: true }),
+      admin && button(`Edit the quota of ${name}`, () => edit([quota], quota), { symbol: "edit", quiet: true }),
+      admin && button(`Delete the quota of ${name}`, () => remove(quota), { symbol: "trash", quiet: true }),
     ),
   );
 }
 
-function edit(quota, again) {
-  const bytes = Number(quota?.max_bytes ?? 0);
-  const [, factor] = bytes ? UNITS.find(([, each]) => bytes % each === 0) : UNITS[1];
-  const prefix = h("input", { value: show(fromBase64(quota?.prefix)), disabled: Boolean(quota), autofocus: !quota, placeholder: "all keys" });
-  const most = h("input", { type: "number", min: 0, step: "any", value: bytes / factor || "", autofocus: Boolean(quota), placeholder: "no limit" });
-  const unit = h("select", {}, UNITS.map(([text, value]) => h("option", { value, selected: value === factor }, text)));
-  const keys = h("input", { type: "number", min: 0, value: quota?.max_keys ?? "", placeholder: "no limit" });
-  const warn = h("input", { type: "checkbox", checked: Boolean(quota?.warn) });
-  return confirm(
-    quota ? `Edit the quota of ${nameOf(quota)}` : "Set a quota",
-    ["It limits the live keys with the prefix, and the bytes of these keys and their values. Writes over the quota are rejected; deleting and shrinking always succeed, and existing keys may grow a little."],
-    "Save",
-    () => {
-      const wrong = [most, keys].find((each) => !each.validity.valid);
-      if (wrong) throw new Error(wrong.validationMessage);
-      return call("quota/set", {
-        prefix: quota ? (quota.prefix ?? "") : toBase64(fromShown(prefix.value)),
-        // A tiny limit must not round to 0, which means no limit.
-        max_bytes: most.value > 0 ? Math.max(1, Math.round(most.value * unit.value)) : 0,
-        max_keys: Number(keys.value),
-        warn: warn.checked,
-      });
-    },
-    {
-      fields: [
-        h("label", { class: "field" }, "Prefix", prefix),
-        h("label", { class: "field" }, "Maximum size", most),
-        h("label", { class: "field" }, "Unit ", unit),
-        h("label", { class: "field" }, "Maximum keys", keys),
-        h("label", {}, warn, " Only warn in the log and the metrics"),
-      ],
-      done: "The quota is set.",
-      again,
-    },
-  );
+/** Edit the quota `chosen`, or set one for any prefix; `quotas` are those that the page shows. */
+function edit(quotas, chosen) {
+  const prefix = h("input", { ...PREFIX, value: show(fromBase64(chosen?.prefix)), disabled: Boolean(chosen), placeholder: "all keys", oninput: showPresent });
+  const most = h("input", { type: "number", min: 0, step: "any", placeholder: "no limit" });
+  const unit = h("select", {}, UNITS.map(([text, value]) => h("option", { value, selected: text === "MB" }, text)));
+  const keys = h("input", { type: "number", min: 1, placeholder: "no limit" });
+  const warn = h("input", { type: "checkbox" });
+  const replaced = h("p", { class: "answer", role: "status" });
+  const typed = () => (chosen ? (chosen.prefix ?? "") : toBase64(fromShown(prefix.value)));
+  const present = () => quotas.find((quota) => (quota.prefix ?? "") === typed());
+  let isTouched = false;
+
+  /** Say which quota would be replaced, and begin with its limits unless the user has entered others. */
+  function showPresent() {
+    const quota = present();
+    replaced.textContent = quota ? `This replaces the present quota: ${limits(quota)}.` : "";
+    if (isTouched) return;
+    const bytes = Number(quota?.max_bytes ?? 0);
+    [, unit.value] = bytes ? UNITS.find(([, each]) => bytes % each === 0) : UNITS[1];
+    [most.value, keys.value, warn.checked] = [bytes / unit.value || "", quota?.max_keys ?? "", Boolean(quota?.warn)];
+  }
+
+  async function write({ signal }) {
+    const bytes = Math.round(most.value * unit.value);
+    // To the server, 0 means no limit.
+    if (most.value && !bytes) throw new Error("The maximum size must be at least one byte. Leave it empty for no limit.");
+    const shown = limits(present());
+    quotas = await listQuotas(signal);
+    if (limits(present()) !== shown) {
+      showPresent();
+      throw new Error(`The quota of this prefix has changed to: ${limits(present())}. Check that before you save.`);
+    }
+    await call("quota/set", { prefix: typed(), max_bytes: bytes, max_keys: Number(keys.value), warn: warn.checked });
+    return { done: "The quota is set." };
+  }
+
+  showPresent();
+  const content = [
+    paragraphs("It limits the live keys with the prefix, and the bytes of these keys and their values. Writes over the quota are rejected; deleting and shrinking always succeed, and existing keys may grow a little."),
+    field("Prefix", prefix),
+    replaced,
+    h("div", { oninput: () => (isTouched = true) }, field("Maximum size", most), field("Unit ", unit), field("Maximum keys", keys), h("label", {}, warn, " Only warn in the log and the metrics")),
+  ];
+  return act(chosen ? `Edit the quota of ${nameOf(chosen)}` : "Set a quota", { content, action: "Save", write });
 }
 
-const remove = (quota, again) =>
-  confirm(`Delete the quota of ${nameOf(quota)}?`, ["The keys stay, and may grow without this limit."], "Delete", () => call("quota/delete", { prefix: quota.prefix ?? "" }), {
-    kind: "danger",
-    done: "The quota is deleted.",
-    again,
-  });
+const remove = (quota) =>
+  confirm(`Delete the quota of ${nameOf(quota)}?`, [`The keys stay, and may grow beyond its limit of ${limits(quota)}.`], "Delete", () => call("quota/delete", { prefix: quota.prefix ?? "" }), "The quota is deleted.");

@@ -1,9 +1,8 @@
 // Reads what leased keys mean to the client's recipes: who holds a lock, and which job has a claim.
 // The rules are those of line.py and queue.py in pykvd/client/recipes.
 
-import { readKeys } from "./api.js";
 import { equal, fromBase64, prefixRange, startsWith, toBase64, toText } from "./bytes.js";
-import { scan, sizeOf } from "./scan.js";
+import { readKeys, scan, sizeOf } from "./scan.js";
 
 /** How much one refresh reads below a name, where there may be any amount of data. */
 const KEYS = 10000;
@@ -25,6 +24,9 @@ function contender(key) {
   return { prefix: fromLetters(parts.prefix), places: Number(parts.places ?? 1), lease };
 }
 
+/** Whether a key is the place of this lease in a lock, semaphore or election. */
+export const isContender = (key, lease) => lease !== "0" && contender(key)?.lease === lease;
+
 /** The prefixes of the locks, semaphores and elections in which these leases compete, in order. */
 export function contested(leases) {
   const found = leases.flatMap(({ id, keys }) => keys.map(contender).filter((each) => each?.lease === id));
@@ -33,7 +35,7 @@ export function contested(leases) {
 
 /** Orders leases where not all are shown: contenders first, and the delays of jobs, which can be many, last. */
 export function rank(id, keys) {
-  if (keys.some((key) => contender(key)?.lease === id)) return 0;
+  if (keys.some((key) => isContender(key, id))) return 0;
   return keys.some((key) => toLetters(key).includes("__delays/")) ? 2 : 1;
 }
 
@@ -49,7 +51,7 @@ async function keysBelow(prefix, leases, signal) {
   }
   if (partial) {
     const read = new Set(pairs.map(({ key }) => toLetters(key)));
-    const contenders = leases.flatMap(({ id, keys }) => keys.filter((key) => contender(key)?.lease === id));
+    const contenders = leases.flatMap(({ id, keys }) => keys.filter((key) => isContender(key, id)));
     const others = contenders.filter((key) => startsWith(key, prefix) && !read.has(toLetters(key)));
     pairs.push(...(await readKeys(others.map((key) => ({ key })), { signal })).filter(Boolean));
   }

@@ -16,13 +16,15 @@ const link = (key, query) => h("li", {}, h("a", { href: addressOf(key, false, qu
 
 const keys = ([start, end], limit, revision, signal) => range({ key: toBase64(start), range_end: toBase64(end), limit, keys_only: true, revision }, { signal });
 
-/** Fill `root` with the keys that begin with `text`, and those below `within` that contain it. */
+/** Fill `root` with the keys that begin with `text`, and those below `within` that contain it. Resolves when the first is known. */
 export async function search(root, text, { within, revision, signal, query }) {
   const begin = h("div", {});
   const hold = h("div", {});
   replace(root, begin, hold);
   const fail = (error) => signal.aborted || replace(root, failure(error));
-  await Promise.all([beginning(begin, text, revision, signal, query).catch(fail), holding(hold, text, within, revision, signal, query).catch(fail)]);
+  const scanning = holding(hold, text, within, revision, signal, query).catch(fail);
+  await beginning(begin, text, revision, signal, query).catch(fail);
+  if (!begin.firstChild) await scanning;
 }
 
 async function beginning(root, text, revision, signal, query) {

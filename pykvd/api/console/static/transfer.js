@@ -1,13 +1,15 @@
 // Rename, copy, upload, export and import: what each asks for, and the plan that it makes.
 
-import { call, isTooLarge, pair as pairOf, range } from "./api.js";
+import { act, field, paragraphs } from "./act.js";
+import { range } from "./api.js";
 import { after, compare, concat, endsWith, equal, fromText, prefixRange, show, startsWith, toBase64, typable } from "./bytes.js";
 import { change } from "./changes.js";
-import { button, dialog, download, failure, h, replace, tell } from "./dom.js";
+import { download, h, replace } from "./dom.js";
 import { consent } from "./edit.js";
 import { FORMATS, readExport, writeExport } from "./exports.js";
 import { count, counted, size } from "./format.js";
-import { scan, sizeOf } from "./scan.js";
+import { some } from "./list.js";
+import { readKeys, scan, sizeOf } from "./scan.js";
 
 /** A plan is held in the browser's memory. */
 const KEYS_MAX = 100000;
@@ -41,19 +43,7 @@ async function current(keys, signal) {
     const wanted = new Set(keys.map(toBase64));
     return byKey((await readAll(span, signal)).pairs.filter(({ key }) => wanted.has(toBase64(key))));
   }
-  const found = [];
-  for (let [at, most] = [0, 100]; at < keys.length; ) {
-    const success = keys.slice(at, at + most).map((key) => ({ request_range: { key: toBase64(key) } }));
-    try {
-      const { responses } = await call("kv/txn", { success }, { signal, waits: true });
-      found.push(...responses.flatMap((each) => each.response_range?.kvs ?? []).map(pairOf));
-      at += most;
-    } catch (error) {
-      if (!isTooLarge(error) || most === 1) throw error;
-      most >>= 1;
-    }
-  }
-  return byKey(found);
+  return byKey((await readKeys(keys.map((key) => ({ key })), { signal })).filter(Boolean));
 }
 
 /** Steps that give keys these values. A key that has its value is left alone; one with a lease keeps it. */
@@ -67,12 +57,20 @@ async function writing(wanted, signal) {
   return { steps, notes: steps.length < all.length ? [`Unchanged: ${counted(all.length - steps.length, "key")}.`] : [] };
 }
 
+/** Name the keys that other clients have written into a range while it was renamed to `targets`. */
+async function leftBehind([start, end], targets) {
+  const { pairs } = await range({ key: toBase64(start), range_end: toBase64(end), keys_only: true, limit: 2 * KEYS_MAX });
+  const own = new Set(targets.map(toBase64));
+  const names = pairs.filter(({ key }) => !own.has(toBase64(key))).map(({ key }) => show(key));
+  return names.length > 0 && `Written meanwhile, and still under the old name: ${some(names)}. Stop the client that writes there, and rename again.`;
+}
+
 /** Rename or copy a key, or with a `separator` all keys of a folder. Resolves to the new name if that was done. */
 export async function relocate(path, { separator, renames }) {
   const folder = Boolean(separator);
   const action = renames ? "Rename" : "Copy";
   const given = typable(path);
-  const name = h("input", { value: given.text, required: true, spellcheck: "false", autofocus: true });
+  const name = h("input", { value: given.text, required: true, spellcheck: "false" });
   const typed = () => {
     const bytes = given.read(name.value);
     // A folder stays one: else its new name would run into the names of its keys.
@@ -90,11 +88,10 @@ export async function relocate(path, { separator, renames }) {
     const all = pairs.map((pair, at) => ({ key: keys[at], old: now.get(toBase64(keys[at])), value: pair.value, lease: pair.lease, from: renames ? pair : null }));
     const steps = all.filter(({ old, value, lease }) => renames || !old || !equal(old.value, value) || old.lease !== lease);
     const notes = [renames && "The history stays with the old names.", pairs.some(({ lease }) => lease !== "0") && "Keys with a lease stay attached to it."];
-    return { steps, revision, ranges: renames ? [source] : [], notes };
+    return renames ? { steps, revision, ranges: [source], notes, check: () => leftBehind(source, keys) } : { steps, notes };
   };
-  const field = h("label", { class: "field" }, folder ? "New prefix" : "New name", name);
   const wider = folder && renames && consent(path, separator).label;
-  return (await change(`${action} ${show(path)}`, [field, wider], action, prepare)) && typed();
+  return (await change(`${action} ${show(path)}`, [field(folder ? "New prefix" : "New name", name), wider], action, prepare)) && typed();
 }
 
 /** Write files as keys below a folder, or one file as the value of a key. */
@@ -106,8 +103,8 @@ export function upload(path, { folder }) {
     const read = async (file) => ({ key: folder ? concat(path, fromText(file.name)) : path, value: new Uint8Array(await file.arrayBuffer()) });
     return writing(await Promise.all(files.map(read)), signal);
   };
-  const field = h("label", { class: "field" }, folder ? "Files; each becomes a key with the name of the file" : "File with the new value", input);
-  return change(`Upload to ${show(path) || "the root"}`, field, "Upload", prepare);
+  const content = field(folder ? "Files; each becomes a key with the name of the file" : "File with the new value", input);
+  return change(`Upload to ${show(path) || "the root"}`, content, "Upload", prepare);
 }
 
 /** Write the keys of an export, which must all lie below `prefix`. */
@@ -132,7 +129,7 @@ export function importInto(prefix, separator) {
     return { ...plan, steps: [...plan.steps, ...gone], revision, ranges: [prefixRange(prefix)] };
   };
   const fields = [
-    h("label", { class: "field" }, "File from the console or from pykvctl export: JSON, YAML or JSON Lines", input),
+    field("File from the console or from pykvctl export: JSON, YAML or JSON Lines", input),
     h("label", {}, prune, ` Delete the keys ${prefix.length ? `below ${show(prefix)} ` : ""}that the file does not have, except those with a lease`),
     wider,
   ];
@@ -143,41 +140,26 @@ export function importInto(prefix, separator) {
 export const fileName = (path) => show(path).split("/").findLast(Boolean) ?? "keys";
 
 /** Save the keys below `prefix`, as they are at one revision, in a file. */
-export async function exportFrom(prefix, revision) {
-  const controller = new AbortController();
-  await dialog(`Export ${show(prefix) || "all keys"}`, (close) => {
-    const format = h("select", { autofocus: true }, Object.entries(FORMATS).map(([value, name]) => h("option", { value }, name)));
-    const state = h("div", { role: "status" });
-    const leased = h("input", { type: "checkbox" });
+export function exportFrom(prefix, revision) {
+  const format = h("select", {}, Object.entries(FORMATS).map(([value, name]) => h("option", { value }, name)));
+  const leased = h("input", { type: "checkbox" });
+  const save = async ({ signal, say }) => {
     let [read, keys, at] = [0, 0, 0];
     async function* parts() {
-      read = keys = 0;
-      for await (const part of scan(prefixRange(prefix), { revision, signal: controller.signal })) {
-        state.textContent = `${count(read)} of ${counted(read + part.count, "key")} read`;
+      for await (const part of scan(prefixRange(prefix), { revision, signal })) {
+        say(`${count(read)} of ${counted(read + part.count, "key")} read`);
         const pairs = part.pairs.filter(({ lease }) => leased.checked || lease === "0");
         [read, keys, at] = [read + part.pairs.length, keys + pairs.length, part.revision];
         yield pairs;
       }
     }
-    const run = async () => {
-      start.disabled = true;
-      try {
-        download(`${fileName(prefix)}.${format.value}`, await writeExport(format.value, parts()));
-        close();
-        tell(`${counted(keys, "key")} exported at revision ${at}.${read > keys ? ` Left out: ${counted(read - keys, "key")} with a lease.` : ""}`);
-      } catch (error) {
-        replace(state, failure(error));
-        start.disabled = false;
-      }
-    };
-    const start = button("Export", run, { kind: "primary", symbol: "download" });
-    return [
-      h("p", {}, "The file has the keys and values of one revision. pykvctl import reads it too."),
-      h("label", { class: "field" }, "Format ", format),
-      h("label", {}, leased, " Include keys with a lease; an import makes them permanent"),
-      state,
-      h("footer", {}, button("Cancel", () => close()), start),
-    ];
-  });
-  controller.abort();
+    download(`${fileName(prefix)}.${format.value}`, await writeExport(format.value, parts()));
+    return { done: `${counted(keys, "key")} exported at revision ${at}.${read > keys ? ` Left out: ${counted(read - keys, "key")} with a lease.` : ""}` };
+  };
+  const content = [
+    paragraphs("The file has the keys and values of one revision. pykvctl import reads it too."),
+    field("Format ", format),
+    h("label", {}, leased, " Include keys with a lease; an import makes them permanent"),
+  ];
+  return act(`Export ${show(prefix) || "all keys"}`, { content, action: "Export", read: save });
 }

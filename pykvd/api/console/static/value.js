@@ -1,9 +1,9 @@
 // A value as people read it: JSON, YAML, text, hexadecimal, or what Kubernetes stores.
 
-import { fromText, hexDump, show, startsWith, toText } from "./bytes.js";
+import { EMPTY, equal, fromText, hexDump, show, startsWith, toText } from "./bytes.js";
 import { sideBySide } from "./diff.js";
-import { button, h, marked } from "./dom.js";
-import { size } from "./format.js";
+import { button, h, marked, note } from "./dom.js";
+import { hex, size } from "./format.js";
 import { highlight, jsonFault, languageOf, TOKENS, yamlFault, yamlLibrary } from "./syntax.js";
 
 const PIECE = 64 * 1024;
@@ -33,12 +33,29 @@ export function formatJson(text) {
 
 const isStructured = (text) => /^\s*[[{]/.test(text) && !jsonFault(text);
 
-/** Two values side by side, below `titles`. JSON is formatted, unless that would hide a carriage return or the whole difference. */
-export function valueDiff(before, after, titles) {
-  const texts = [before, after].map((bytes) => toText(bytes) ?? hexDump(bytes));
+/** Control characters that are not white space. */
+const BINARY = /[\0-\x08\x0e-\x1f\x7f]/;
+const INVISIBLE = /(?![\t\n\r])[\p{Cc}\p{Cf}]/gu;
+
+/** Two different values side by side: in hexadecimal if text would hide bytes. JSON is formatted, unless that would hide a carriage return or the whole difference. */
+function valueDiff(before, after, titles) {
+  const texts = [before, after].map(toText);
+  const isBinary = texts.some((text) => text === null || BINARY.test(text));
+  if (isBinary || texts[0].replace(INVISIBLE, "") === texts[1].replace(INVISIBLE, "")) return sideBySide(hexDump(before), hexDump(after), titles);
   const formatted = texts.map((text) => (isStructured(text) ? formatJson(text) : text));
   const hides = formatted[0] === formatted[1] || texts.some((text) => text.includes("\r"));
   return sideBySide(...(hides ? texts : formatted), titles);
+}
+
+/** The one review of a key: how its `{value, lease}` changes; a missing side is no key. A `ttl` stands for a new lease. */
+export function pairDiff(before, after, titles = ["Current", "New"]) {
+  const [old, now] = [before, after].map((pair) => pair?.value ?? EMPTY);
+  const [from, to] = [before, after].map((pair) => (pair?.ttl ? `a new one with a TTL of ${pair.ttl} s` : pair?.lease && pair.lease !== "0" ? hex(pair.lease) : "none"));
+  const lease = from === to ? from !== "none" && `${from}, as before` : `${from} → ${to}`;
+  return [
+    equal(old, now) ? note(before && after ? "The value stays the same." : "The value is empty.") : valueDiff(old, now, titles),
+    lease && h("p", {}, `Lease: ${lease}`),
+  ];
 }
 
 /** The fields of a protobuf message, by number; null if the bytes are not a message. */
@@ -73,7 +90,7 @@ function fields(bytes) {
 }
 
 /** Kind, version, name and namespace of an object that Kubernetes stored as protobuf; else null. */
-export function kubernetes(bytes) {
+function kubernetes(bytes) {
   if (!startsWith(bytes, KUBERNETES)) return null;
   const unknown = fields(bytes.subarray(4));
   const type = unknown?.get(1) instanceof Uint8Array && fields(unknown.get(1));
@@ -112,11 +129,23 @@ function pieces(text, paint, unit = 1) {
   return element;
 }
 
+/** JSON as YAML. Parsing would round numbers, and merge or reorder names, so placeholders stand in for both. */
+function jsonToYaml(text, dump) {
+  const mark = `x${Math.random().toString(36).slice(2)}x`;
+  const stored = [];
+  const masked = formatJson(text).replace(TOKENS, (token, at, all) => {
+    const name = all[at + token.length] === ":" && dump(JSON.parse(token), { lineWidth: -1 }).trimEnd();
+    if (!name && !/^[-\d]/.test(token)) return token;
+    return `"${mark}${stored.push(name && !name.includes("\n") ? name : token) - 1}"`;
+  });
+  return dump(JSON.parse(masked), { lineWidth: 100 }).replace(new RegExp(`${mark}(\\d+)`, "g"), (_, index) => stored[index]);
+}
+
 async function yaml(text) {
   const paint = (piece) => highlight(piece, "YAML");
-  if (isStructured(text)) return pieces((await yamlLibrary()).dump(JSON.parse(text), { lineWidth: 100 }), paint);
+  if (isStructured(text)) return pieces(jsonToYaml(text, (await yamlLibrary()).dump), paint);
   const fault = await yamlFault(text);
-  return h("div", {}, fault && h("p", { class: "note" }, `Not valid YAML: ${fault}`), pieces(text, paint));
+  return h("div", {}, fault && note(`Not valid YAML: ${fault}`), pieces(text, paint));
 }
 
 /** A value in one short line. */
@@ -138,7 +167,7 @@ function object(found) {
     "div",
     {},
     h("dl", { class: "facts" }, rows.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value)))),
-    h("p", { class: "note" }, "Kubernetes stores this object as protobuf; kubectl shows all of it."),
+    note("Kubernetes stores this object as protobuf; kubectl shows all of it."),
   );
 }
 

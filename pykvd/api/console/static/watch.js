@@ -2,15 +2,23 @@
 // continues if the store still has its history, and otherwise a row marks the gap.
 
 import { contact, isDenied, isOutOfRange, isSamePair, pair, range, session, streamWatch } from "./api.js";
-import { prefixRange, show, toAddress, toBase64, typable } from "./bytes.js";
+import { equal, prefixRange, show, toAddress, toBase64, typable } from "./bytes.js";
 import { button, failure, h, replace, table } from "./dom.js";
 import { count, counted, exact, time } from "./format.js";
 import { expectConfirmation, View } from "./freshness.js";
+import { refill } from "./list.js";
 import { may, permissions, readable, readableBelow } from "./permissions.js";
 import { addressOf } from "./route.js";
 import { preview } from "./value.js";
 
 const ROWS = 300;
+
+/** A new log of the changes below `path`. `positions` has the revision from which each range continues, by its first key. */
+const newLog = (path) => ({ path, user: session.user, rows: h("tbody", {}), seen: 0, dropped: 0, gaps: new Set(), positions: new Map(), lastChange: null, replacements: 0 });
+
+/** The log outlives the page, so that going back to it continues it; but no other user gets it. */
+let log = null;
+document.addEventListener("session", () => log?.user === session.user || (log = null));
 
 /** Whether the store has a change that was seen; true if a compaction or the user's roles hide it. */
 async function hasChange({ type, kv }, signal) {
@@ -23,7 +31,7 @@ async function hasChange({ type, kv }, signal) {
   }
 }
 
-const gapRow = ({ gap, at }) => h("tr", { class: "gap" }, h("td", { title: time(at) }, exact(at)), h("td", { class: "name", colspan: 4 }, gap));
+const gapRow = ({ gap, at }) => h("tr", { class: "gap", "data-gap": gap }, h("td", { title: time(at) }, exact(at)), h("td", { class: "name", colspan: 4 }, gap));
 
 function changeRow({ type, kv, at }) {
   const kind = type === "DELETE" ? "deleted" : kv.version === 1 ? "created" : "written";
@@ -40,18 +48,13 @@ function changeRow({ type, kv, at }) {
 
 export function mount(root, route, { go }) {
   let controller = new AbortController();
-  let seen = 0;
   let paused = false;
   const held = [];
-  /** The revision from which each range continues, by its first key. */
-  const positions = new Map();
-  let lastChange = null;
-  let replacements = 0;
   let view = null;
-  let user = "";
   const state = h("p", { class: "note", role: "status" });
   const limits = h("p", { class: "note limits" });
-  const rows = h("tbody", {});
+  const changes = h("div", {});
+  const foot = h("tfoot", {});
   const prefix = h("input", { "aria-keyshortcuts": "/", "aria-label": "Prefix", placeholder: "all keys", spellcheck: "false" });
   const pause = button("Pause", () => {
     paused = !paused;
@@ -71,7 +74,7 @@ export function mount(root, route, { go }) {
     h("label", {}, "Keys with the prefix ", prefix),
     button("Watch", undefined, { type: "submit", kind: "primary" }),
     pause,
-    button("Clear", () => rows.replaceChildren()),
+    button("Clear", clear),
   );
   replace(
     root,
@@ -82,23 +85,38 @@ export function mount(root, route, { go }) {
       form,
       limits,
       state,
-      table("Changes", "changes", ["Time", "Change", "Key", "Value", "Revision"], rows),
+      changes,
     ),
   );
 
   const told = () => {
     const late = held.length ? `, ${count(held.length)} of them since the pause` : "";
-    state.textContent = seen ? `${counted(seen, "change")} seen${late}` : "Waiting for changes …";
+    state.textContent = log.seen ? `${counted(log.seen, "change")} seen${late}` : "Waiting for changes …";
+    const text = `Not shown: ${counted(log.dropped, "earlier change")}. The table keeps the newest ${ROWS} rows; each key's history has more.`;
+    refill(foot, log.dropped + log.gaps.size > 0 && h("tr", { class: "gap" }, h("td", { class: "name", colspan: 5 }, [text, ...log.gaps].join(" "))));
   };
+
+  function clear() {
+    replace(log.rows);
+    log.dropped = 0;
+    log.gaps.clear();
+    told();
+  }
+
+  /** Note a row that does not fit into the table; `gap` is its text if it marks a gap. */
+  function drop(gap) {
+    if (gap) log.gaps.add(gap);
+    else log.dropped += 1;
+  }
 
   /** Show a change or a gap, or hold it while the table is paused. */
   function add(entry) {
     if (paused) {
-      if (held.push(entry) > ROWS) held.shift();
+      if (held.push(entry) > ROWS) drop(held.shift().gap);
       return;
     }
-    rows.prepend(entry.gap ? gapRow(entry) : changeRow(entry));
-    while (rows.childElementCount > ROWS) rows.lastChild.remove();
+    log.rows.prepend(entry.gap ? gapRow(entry) : changeRow(entry));
+    if (log.rows.childElementCount > ROWS) drop(log.rows.removeChild(log.rows.lastChild).dataset.gap);
   }
 
   /** The ranges of the prefix that the user may watch; says so if that is not all of it. */
@@ -116,18 +134,18 @@ export function mount(root, route, { go }) {
 
   /** Start from the present if the store is not the one whose changes the table has. */
   async function checkHistory(ranges, signal) {
-    if (positions.size) {
+    if (log.positions.size) {
       // A linearizable read shows a store that went back; `contact` then counts it.
       await range({ key: ranges[0].key, count_only: true }, { signal });
-      const continues = replacements === contact.replacements && (!lastChange || (await hasChange(lastChange, signal)));
+      const continues = log.replacements === contact.replacements && (!log.lastChange || (await hasChange(log.lastChange, signal)));
       signal.throwIfAborted();
       if (!continues) {
-        positions.clear();
-        lastChange = null;
+        log.positions.clear();
+        log.lastChange = null;
         add({ gap: "The store was restored or replaced. It may not have the changes below.", at: Date.now() });
       }
     }
-    replacements = contact.replacements;
+    log.replacements = contact.replacements;
   }
 
   /** Follow the ranges until the stream ends. Calls `confirm` when the server has accepted them all. */
@@ -143,24 +161,24 @@ export function mount(root, route, { go }) {
       if (message.created) {
         const { key } = ranges[keysByWatch.size];
         keysByWatch.set(id, key);
-        if (!positions.has(key)) positions.set(key, Number(message.header.revision) + 1);
+        if (!log.positions.has(key)) log.positions.set(key, Number(message.header.revision) + 1);
       }
       for (const event of message.events ?? []) {
-        lastChange = { type: event.type ?? "PUT", kv: pair(event.kv), at: Date.now() };
-        positions.set(keysByWatch.get(id), lastChange.kv.modified + 1);
-        seen += 1;
-        add(lastChange);
+        log.lastChange = { type: event.type ?? "PUT", kv: pair(event.kv), at: Date.now() };
+        log.positions.set(keysByWatch.get(id), log.lastChange.kv.modified + 1);
+        log.seen += 1;
+        add(log.lastChange);
       }
       if (keysByWatch.size < ranges.length) return;
       told();
       confirm();
     };
-    const requests = ranges.map((each) => ({ create_request: { ...each, start_revision: positions.get(each.key) ?? 0 } }));
+    const requests = ranges.map((each) => ({ create_request: { ...each, start_revision: log.positions.get(each.key) ?? 0 } }));
     return streamWatch(requests, receive, signal);
   }
 
   function skipTo(compacted) {
-    for (const [key, position] of positions) positions.set(key, Math.max(position, compacted));
+    for (const [key, position] of log.positions) log.positions.set(key, Math.max(position, compacted));
     add({ gap: `Changes before revision ${compacted} may be missing: their history is compacted.`, at: Date.now() });
   }
 
@@ -178,30 +196,24 @@ export function mount(root, route, { go }) {
   }
 
   function update(next) {
-    controller.abort();
+    stop();
     controller = new AbortController();
     route = next;
-    user = session.user;
     prefix.value = typable(route.path).text;
-    seen = 0;
-    rows.replaceChildren();
+    if (log?.user !== session.user || !equal(log.path, route.path)) log = newLog(route.path);
+    replace(foot);
     replace(state);
-    held.length = 0;
-    positions.clear();
-    lastChange = null;
+    replace(changes, table("Changes", "changes", ["Received", "Change", "Key", "Value", "Revision"], [log.rows, foot]));
     view = new View({ signal: controller.signal, read, fail: (error) => replace(state, failure(error)) });
     view.refresh();
   }
 
-  // The login after a restart must not empty the table, but another user does not get its rows.
-  const again = () => (session.user === user ? view.reload() : update(route));
-  document.addEventListener("session", again);
+  function stop() {
+    controller.abort();
+    // The log continues after the held changes, so it must get them.
+    if (paused) pause.click();
+  }
+
   update(route);
-  return {
-    update,
-    stop() {
-      document.removeEventListener("session", again);
-      controller.abort();
-    },
-  };
+  return { update, stop };
 }

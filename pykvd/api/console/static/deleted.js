@@ -1,0 +1,147 @@
+// The deleted keys of a folder, by deletion, and restoring them.
+
+import { act, field, paragraphs } from "./act.js";
+import { below, call, isLacking } from "./api.js";
+import { equal, fromBase64, show } from "./bytes.js";
+import { send } from "./changes.js";
+import { button, failure, h, replace, since } from "./dom.js";
+import { ChangedError } from "./edit.js";
+import { count, counted, time } from "./format.js";
+import { pager, some } from "./list.js";
+import { isContender } from "./recipes.js";
+import { addressOf } from "./route.js";
+import { readKeys } from "./scan.js";
+
+const ROWS = 200;
+/** How many deletions can be chosen: the largest. */
+const DELETIONS = 100;
+/** How many keys are read and then restored together, so that a folder of any size fits into memory. */
+const TOGETHER = 500;
+
+/** Restore `{key, revision}`s, and report those that stay as they are. With `areTicked`, also those that a lease has ended. */
+async function restore(deleted, areTicked, { signal, say }) {
+  const leases = new Map([["0", true]]);
+  const [existing, leased] = [[], []];
+  let restored = 0;
+  for (let at = 0; at < deleted.length; ) {
+    say(`Restored ${count(restored)} of ${counted(deleted.length, "key")} …`);
+    const part = deleted.slice(at, at + TOGETHER).map(({ key, revision }) => ({ key: fromBase64(key), revision: revision - 1 }));
+    try {
+      const olds = await readKeys(part, { signal });
+      const nows = await readKeys(part.map(({ key }) => ({ key })), { signal });
+      for (const { lease } of olds) {
+        if (!leases.has(lease)) leases.set(lease, Number((await call("lease/timetolive", { ID: lease }, { signal })).TTL) > 0);
+      }
+      const fateOf = (old, index) => {
+        // The same value may be from an earlier attempt whose reply was lost.
+        if (nows[index]) return equal(nows[index].value, old.value) ? "back" : "taken";
+        return areTicked || (leases.get(old.lease) && !isContender(old.key, old.lease)) ? "missing" : "ended";
+      };
+      const { back = [], taken = [], missing = [], ended = [] } = Object.groupBy(olds, fateOf);
+      const steps = missing.map(({ key, value, lease }) => ({ key, value, lease: leases.get(lease) ? lease : "0" }));
+      for await (const _ of send({ steps }, true)) signal.throwIfAborted();
+      existing.push(...taken.map(({ key }) => show(key)));
+      leased.push(...ended.map(({ key }) => show(key)));
+      restored += back.length + missing.length;
+      at += TOGETHER;
+    } catch (error) {
+      // A key was created meanwhile; reading this part again finds it.
+      if (error instanceof ChangedError) continue;
+      throw new Error(`${signal.aborted ? "Stopped." : error.message} At least ${count(restored)} of ${counted(deleted.length, "key")} are restored; the list has the rest.`);
+    }
+  }
+  const done = `${counted(restored, "key")} restored.`;
+  if (restored === deleted.length) return { done };
+  return {
+    content: paragraphs(
+      done,
+      existing.length && `Another client has created these again, and they keep its value: ${some(existing)}.`,
+      leased.length && `These belonged to a lock or to a lease that has ended; tick them to restore them anyway: ${some(leased)}.`,
+    ),
+  };
+}
+
+/** All deleted keys below `prefix` that are not compacted, the newest first. Keys stay in base64, which is smaller. */
+async function readDeleted(prefix, signal, onProgress) {
+  const found = [];
+  const { key: start, range_end } = below(prefix);
+  for (let next = start; next; ) {
+    const reply = await call("timeline/deleted", { key: next, range_end }, { signal });
+    for (const { key, revision, time_ns } of reply.keys ?? []) found.push({ key, revision: Number(revision), when: Number(time_ns ?? 0) / 1e6 });
+    onProgress(found.length);
+    next = reply.next;
+  }
+  return found.sort((a, b) => b.revision - a.revision);
+}
+
+/** List the deleted keys below `prefix`, to restore a whole deletion or the ticked keys. */
+export async function showDeleted(root, prefix, { signal, query }) {
+  const title = h("h2", {}, "Deleted keys");
+  const state = h("p", { class: "note", role: "status" }, "Searching …");
+  replace(root, title, state);
+  let all;
+  try {
+    all = await readDeleted(prefix, signal, (keys) => (state.textContent = `Searching … ${counted(keys, "key")}`));
+  } catch (error) {
+    if (!signal.aborted) replace(root, title, failure(isLacking(error) ? { message: "This server cannot list deleted keys; pykvd can." } : error));
+    return;
+  }
+  state.textContent = all.length ? "They can be restored until their history is compacted. A ticked key whose lease has ended comes back without one." : "No restorable keys.";
+  if (!all.length) return;
+
+  const deletions = [...Map.groupBy(all, ({ revision }) => revision).values()]
+    .filter((keys) => keys.length > 1)
+    .sort((a, b) => b.length - a.length)
+    .slice(0, DELETIONS)
+    .sort(([a], [b]) => b.revision - a.revision);
+  const describe = (keys) => `${counted(keys.length, "key")} at revision ${keys[0].revision}${keys[0].when ? `, ${time(keys[0].when)}` : ""}`;
+  const choice = h("select", { onchange: choose }, deletions.map((keys) => h("option", {}, describe(keys))), h("option", {}, `all deletions, ${counted(all.length, "key")}`));
+  const listed = () => deletions[choice.selectedIndex] ?? all;
+  const ticked = new Set();
+  const list = h("ul", { class: "links choices" });
+  const pages = pager("key", ROWS, draw);
+  const allShown = h("input", { type: "checkbox", onchange: () => tick(pages.page(listed()), allShown.checked) });
+  const whole = button("Restore this deletion …", restoreDeletion, { kind: "primary", symbol: "refresh" });
+  const chosen = button("Restore", () => act("Restore", { action: "Try again", write: (context) => restore([...ticked], true, context) }));
+
+  function restoreDeletion() {
+    const keys = listed();
+    const content = paragraphs(`This restores the ${describe(keys)}, with the values and leases that they had.`, "It overwrites nothing, and leaves out the keys of locks and of leases that have ended.");
+    return act("Restore this deletion?", { content, action: `Restore ${counted(keys.length, "key")}`, write: (context) => restore(keys, false, context) });
+  }
+
+  function choose() {
+    ticked.clear();
+    pages.rewind();
+    draw();
+  }
+
+  function tick(entries, isOn) {
+    for (const entry of entries) ticked[isOn ? "add" : "delete"](entry);
+    const shown = pages.page(listed());
+    list.querySelectorAll("input").forEach((box, at) => (box.checked = ticked.has(shown[at])));
+    allShown.checked = shown.every((entry) => ticked.has(entry));
+    chosen.disabled = !ticked.size;
+    chosen.textContent = ticked.size ? `Restore ${counted(ticked.size, "key")}` : "Restore";
+  }
+
+  function row(entry) {
+    const key = fromBase64(entry.key);
+    return h(
+      "li",
+      {},
+      h("input", { type: "checkbox", onchange: ({ target }) => tick([entry], target.checked), "aria-label": show(key) }),
+      h("a", { href: addressOf(key, false, { ...query, tab: "history" }) }, show(key.subarray(prefix.length)) || show(key)),
+      h("span", { class: "badge" }, entry.when ? since(entry.when) : `revision ${entry.revision}`),
+    );
+  }
+
+  function draw() {
+    whole.hidden = listed() === all;
+    replace(list, pages.page(listed()).map(row));
+    tick([]);
+  }
+
+  replace(root, title, state, deletions.length > 0 && h("div", { class: "line" }, field("Deletion ", choice), whole), h("div", { class: "line" }, h("label", {}, allShown, " All shown"), chosen, pages.element), list);
+  draw();
+}

@@ -1,0 +1,109 @@
+"""Granting and revoking in the console, and what logging out or new rights do to its pages."""
+
+import pytest
+
+from pykvd import Client
+from tests.harness import PYKVD, running
+from tests.integration.console.browser import console, focused, log_in, press
+from tests.integration.console.editing import review_edit, save
+
+
+@pytest.fixture(scope="module")
+def server():
+    with running(PYKVD, ["--bcrypt-cost=4"]) as server:
+        yield server
+
+
+@pytest.fixture(scope="module", autouse=True)
+def root(server):
+    with Client(server.endpoint, user="root", password="pw") as root:
+        for name in ("root", "ann", "bob"):
+            root.auth.add_user(name, "pw")
+            root.auth.add_role(name)
+            root.auth.grant_role(name, name)
+        root.put("/secret/plan", "hidden", lease=root.lease(600))
+        root.auth.enable()
+        yield root
+
+
+def test_allowing_adds_to_a_role_and_revoking_asks_first(browser, server, root):
+    root.auth.grant_permission("bob", "read", "/app/", prefix=True)
+    with console(browser, server.url) as tab:
+        page = tab.open("#/access")
+        log_in(page)
+        role = page.get_by_role("region", name="bob").last
+        dialog = page.get_by_role("dialog")
+        press(role, "Allow")
+        dialog.get_by_label("Permission").select_option("WRITE")
+        for refused in ("", "/app/*"):
+            dialog.get_by_label("Key or prefix").fill(refused)
+            press(dialog, "Allow")
+            assert dialog.get_by_role("alert").inner_text().startswith("Key or prefix: ")
+        dialog.get_by_label("Key or prefix").fill("/app/")
+        press(dialog, "Allow")
+        role.get_by_text("read and write").wait_for()
+        press(role, "Allow")
+        dialog.get_by_label("all keys of the store").check()
+        press(dialog, "Allow")
+        page.get_by_text("bob may now read all keys.").wait_for()
+
+        press(role, "Revoke all keys from bob")
+        assert "Users with this role: bob." in dialog.inner_text()
+        press(dialog, "Revoke")
+        role.get_by_text("all keys").wait_for(state="detached")
+        assert role.locator("code").all_inner_texts() == ["/app/*"]
+        press(page, "Revoke root from root")
+        press(dialog, "Revoke")
+        dialog.get_by_text("Disable authentication first").wait_for()
+        assert focused(page) == "Cancel"
+        press(dialog, "Cancel")
+        assert role.is_visible()
+
+
+@pytest.mark.long
+def test_logging_out_empties_every_page(browser, server, root):
+    root.quotas.set("/secret/", max_keys=9)
+    with console(browser, server.url) as tab:
+        page = tab.open("#/watch")
+        log_in(page)
+        page.get_by_text("Waiting for changes").wait_for()
+        root.put("/secret/news", "")
+        for name, private in (
+            ("watch", "/secret/"),
+            ("keys", "/secret/"),
+            ("leases", "/secret/"),
+            ("cluster", "/secret/"),
+            ("load", "127.0.0.1"),
+            ("access", "bob"),
+        ):
+            main = tab.open(f"#/{name}").locator("main")
+            main.get_by_text(private).filter(visible=True).first.wait_for()
+            press(page, "Log out")
+            page.get_by_role("dialog", name="Log in").wait_for()
+            assert private not in main.text_content(), name
+            log_in(page)
+
+
+def test_a_limited_user_works_in_its_folder_and_gets_new_rights_at_once(browser, server, root):
+    root.auth.grant_permission("ann", "readwrite", "/ann/", prefix=True)
+    root.put("/ann/key", "old")
+    with console(browser, server.url) as tab:
+        page = tab.open("#/keys")
+        log_in(page, "ann")
+        page.get_by_role("treeitem", name="/ann/").wait_for()
+        assert page.get_by_role("treeitem", name="/secret/").count() == 0
+        save(review_edit(tab, "/ann/key", "new"))
+        assert root.get("/ann/key").value == b"new"
+        press(page, "Rename")
+        dialog = page.get_by_role("dialog")
+        dialog.get_by_role("textbox").fill("/secret/key")
+        press(dialog, "Review")
+        dialog.get_by_text("The roles of ann do not allow this").wait_for()
+        press(dialog, "Cancel")
+
+        tab.open("#/keys//secret/").get_by_text("Your roles do not let you").wait_for()
+        root.auth.grant_permission("ann", "read", "/secret/", prefix=True)
+        page.get_by_role("cell", name="hidden").wait_for()
+        assert page.get_by_role("button", name="New key").count() == 0
+        root.auth.grant_role("ann", "root")
+        assert tab.open("#/cluster").get_by_role("button", name="Compact").is_enabled()
