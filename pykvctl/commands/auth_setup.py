@@ -19,6 +19,7 @@ from pykvctl.session import Session
 from pykvctl.tasks.remaining_access import warn_of_root_password
 from pykvctl.terminal.prompt import user_text
 from pykvd.common.etcd import methods
+from pykvd.common.etcd.queue_keys import CLAIMS, DELAYS, FAILED
 from pykvd.common.files import durable, owners
 from pykvd.common.files.oserrors import opening
 from pykvd.common.flags.values import BOOL, STRING
@@ -69,6 +70,7 @@ def init(session: Session, args: list[str]) -> None:
     short_help="Creates an application's user, and a role for its prefix",
     help="Prints the environment variables that the application needs. With the environment of\n"
     "`pykvctl init` the user gets a certificate, or else a password in NAME.password.\n"
+    "The role also covers the claims, delays and failed items of the queues below the prefix.\n"
     "Safe to rerun: a new prefix is granted in addition. If credentials leak, give the\n"
     "application a new name, and pass the old one to --replace.",
 )
@@ -243,18 +245,19 @@ def _add_role(session: Session, name: str) -> bool:
 
 
 def _grant(session: Session, role: str, prefix: str) -> bool:
-    """Let a role read and write a prefix; return whether that permission was missing."""
-    client = session.client
-    timeout = session.full_timeout_s
-    wanted = _permission(prefix)
+    """Let a role use a prefix and its queues; return whether the prefix itself was missing."""
+    queue_prefixes = [kind.decode() + prefix for kind in (CLAIMS, DELAYS, FAILED)]
+    wanted = [_permission(each) for each in (prefix, *queue_prefixes)]
     granted = _permissions(session, role)
     # Skip a redundant grant, because each change of auth makes all JWTs invalid.
-    if wanted not in granted:
-        request = rpc.AuthRoleGrantPermissionRequest(name=role, perm=wanted)
-        client.unary(methods.ROLE_GRANT_PERMISSION, request, timeout)
-    if any(each.key != wanted.key or each.range_end != wanted.range_end for each in granted):
+    for permission in wanted:
+        if permission not in granted:
+            request = rpc.AuthRoleGrantPermissionRequest(name=role, perm=permission)
+            session.client.unary(methods.ROLE_GRANT_PERMISSION, request, session.full_timeout_s)
+    ranges = [(each.key, each.range_end) for each in wanted]
+    if any((each.key, each.range_end) not in ranges for each in granted):
         session.warn(f"role {role} has further permissions: see `pykvctl role get {role}`")
-    return wanted not in granted
+    return wanted[0] not in granted
 
 
 def _login(session: Session, name: str, password_file: Path | None) -> list[str]:

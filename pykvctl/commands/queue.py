@@ -31,7 +31,7 @@ _namespace = flag(
     "status",
     usage="status [options] <name>",
     short_help="Counts the waiting, claimed, delayed and failed items of a queue",
-    help="The name is that of queue() or priority_queue(). Queues under it count too.",
+    help="The name is that of queue() or priority_queue().",
 )
 @_namespace
 def status(session: Session, args: list[str], namespace: str) -> None:

@@ -9,8 +9,9 @@ from pykvctl.errors import RequestError
 from pykvctl.session import Session
 from pykvd.client import errors
 from pykvd.client.history import delays
-from pykvd.client.services.recipe_keys import DELAYS, queue_of
+from pykvd.client.services.recipe_keys import queue_of
 from pykvd.common.etcd.methods import TIMELINE_DELETED, Method
+from pykvd.common.etcd.queue_keys import DELAYS
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import pykvd_pb2 as pb
 

@@ -1,6 +1,5 @@
 """Runs the library's plans for a queue, with the timeouts, errors and hints of a command."""
 
-import warnings
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import TypeVar
@@ -40,10 +39,7 @@ class NamedQueue:
 
     def counts(self) -> QueueCounts:
         """The numbers of items in each state."""
-        # Silence the library's Python warning about a wrong namespace; `warn_of_wrong_name` says
-        # the same in the command line's terms.
-        with warnings.catch_warnings(action="ignore"):
-            return self._run(self._queue.counts(), TXN.path)
+        return self._run(self._queue.counts(), TXN.path)
 
     def failed(self) -> Iterator[KeyValue]:
         """The items that have failed until now; their keys lack the namespace."""
@@ -112,6 +108,6 @@ class NamedQueue:
                 raise
             prefixes = self._queue.prefix, self._queue.claims, self._queue.aside
             names = ", ".join(quote(self.namespace + each) for each in prefixes)
-            advice = "" if self.namespace else "; a user with one prefix gives it as --namespace"
+            advice = "" if self.namespace else "; for a queue in a namespace, give --namespace"
             text = f"the keys of this queue are below {names}{advice}"
             raise CommandError(str(error), hint=text) from None

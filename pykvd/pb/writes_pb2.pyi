@@ -13,12 +13,14 @@ class BeginRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class Ticket(_message.Message):
-    __slots__ = ("epoch", "since")
+    __slots__ = ("epoch", "since", "level")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     SINCE_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     since: int
-    def __init__(self, epoch: _Optional[int] = ..., since: _Optional[int] = ...) -> None: ...
+    level: int
+    def __init__(self, epoch: _Optional[int] = ..., since: _Optional[int] = ..., level: _Optional[int] = ...) -> None: ...
 
 class WriteRequest(_message.Message):
     __slots__ = ("epoch", "since", "writer", "sequence", "doubted", "request", "leases", "increment", "pick", "max_bytes", "spare_room", "refuse_holders")

@@ -19,6 +19,7 @@ import pytest
 import pykvd
 from pykvctl.commands import top
 from pykvctl.errors import CommandError
+from pykvd.client.recipes.items import Items
 from pykvd.cluster.archiver.archiver import NEEDS_LEVEL
 from pykvd.cluster.maintenance.table_checksums import TableChecksums, TableComparison
 from pykvd.cluster.node import feature_level, publisher
@@ -40,6 +41,7 @@ from tests.harness.server import memory_directory
 from tests.simulation.simulator.script import Script
 from tests.unit.api.v3.envelopes import IS_FREE, READ, log_index
 from tests.unit.api.v3.secured import OK, Member, verdict
+from tests.unit.client.virtual_runs import at_level, running
 from tests.unit.pykvctl.provisioning.model import Model
 from tests.unit.pykvctl.provisioning.operator import install
 from tests.unit.store.apply.envelopes import restart, send
@@ -246,6 +248,36 @@ def the_pick_beside_a_claim_without_a_lease(level):
         machine.put(b"q/1")
         machine.put(b"c/1")
         return picked(machine, WriteRequest.BY_KEY)[0]
+
+
+@gate("Picker.decides_conflicts", outcomes={5: [b"q/1", b"c/1"], 6: []})
+def the_pick_beside_a_delay_outside_the_template(level):
+    with machine_at(level) as machine:
+        machine.grant(7)
+        machine.put(b"q/1")
+        machine.put(b"__delays/q/1", lease=7)
+        return picked(machine, WriteRequest.BY_KEY)[0]
+
+
+@gate("_template", outcomes={5: "pick needs a known order", 6: OK})
+async def a_look_without_a_comparison(level):
+    async with member_at(level) as member:
+        look = rpc.TxnRequest(success=[READ])
+        return await refusal_of(member, lambda: member.write("", "Writes.Txn", look, pick="BY_KEY"))
+
+
+@gate("Items._member_decides", outcomes={5: 0, 6: 1})
+def the_picks_of_a_worker_that_has_seen_a_nested_queue(level):
+    with patch.object(Items, "pick", autospec=True, side_effect=Items.pick) as pick:
+
+        @running(at_level(level))
+        async def _(client):
+            await client.queue("q/dead").put("")
+            await client.queue("q").put("")
+            with pytest.warns(RuntimeWarning, match="skips"):
+                await client.queue("q").get()
+
+    return pick.call_count
 
 
 @gate("Membership.refusal", outcomes={4: [1, 1, 1], 5: [0, 2, 3]})

@@ -61,6 +61,8 @@ class WriteIdentities:
 
     def __init__(self) -> None:
         self.tickets: dict[str, Ticket] = {}
+        self.level = 0
+        """The cluster's feature level by the latest ticket; 0 if it is unknown."""
         self.idle: deque[WriteIdentity] = deque(maxlen=IDLE_WRITERS)
 
     def take(self) -> WriteIdentity:
@@ -160,6 +162,7 @@ def _fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket
     engine.pool.exists()
     ticket = Ticket(given.epoch, given.since, engine.clock() + seconds)
     engine.writers.tickets[endpoint] = ticket
+    engine.writers.level = given.level
     return ticket
 
 

@@ -63,6 +63,8 @@ class BaseAcquisition(OwningProcess, Generic[R]):
         self.owner = weakref.ref(self.caller())
         self.delegated = self.is_delegated()
         self.abandoned = self.in_block = self.waiting = False
+        self.tenure: tenures.Tenure
+        """Stands for this acquisition in the contexts that inherit it."""
         self.ends_block = False
         """Set when the `with` block ends, so that the release checks for a loss."""
         self.was_lost = False
@@ -147,9 +149,9 @@ class Acquisitions(Generic[U]):
 
     def hand_down(self, use: U) -> None:
         """Let the caller, and the tasks that it starts from now on, inherit an acquisition."""
-        tenure = use.tenure_of_call()
-        tenure.stand_for(use)
-        self._by_tenure[tenure] = use
+        use.tenure = use.tenure_of_call()
+        use.tenure.stand_for(use)
+        self._by_tenure[use.tenure] = use
 
     @contextlib.contextmanager
     def within(self, statement: Statement) -> Iterator[None]:

@@ -11,11 +11,12 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.client.inputs.requests import range_request
-from pykvd.client.recipes.items import may_read
 from pykvd.client.recipes.queue import BaseQueue, PriorityQueue, Queue
+from pykvd.client.recipes.spellings import readable
 from pykvd.client.recipes.waiting import only, read
 from pykvd.client.services.paging import FIRST_PAGE, advance_page
-from pykvd.client.services.recipe_keys import CLAIMS, bookkeeping_prefixes
+from pykvd.client.services.recipe_keys import bookkeeping_prefixes
+from pykvd.common.etcd.queue_keys import CLAIMS, FAILED
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
@@ -51,11 +52,12 @@ class FailedItems:
         page = yield from read(self._queue.engine, self._request)
         if not self._revision:
             self._revision = page.revision
-            self.count = page.count
+            self.count = yield from self._queue.without_nested(FAILED, page.count, page.revision)
         self.has_more = page.more and bool(page.kvs)
         if self.has_more:
             advance_page(self._request, page.kvs, PAGE)
-        return [item for item in page if item.create_revision <= self._revision]
+        own = [item for item in page if not self._queue.checks.is_nested(item.key, FAILED)]
+        return [item for item in own if item.create_revision <= self._revision]
 
 
 def retry(queue: BaseQueue, item: KeyValue) -> Plan[bool]:
@@ -103,7 +105,7 @@ def namespaces_in_use(engine: Engine, prefix: bytes) -> Plan[list[bytes]]:
 
 def _has_keys(engine: Engine, prefix: bytes) -> Plan[bool]:
     with contextlib.suppress(errors.PermissionDenied):
-        if (yield from may_read(engine, prefix, None)):
+        if (yield from readable(engine, [prefix], None)):
             request = range_request(prefix, prefix=True, count_only=True)
             return (yield from read(engine, request)).count > 0
     return False

@@ -28,6 +28,9 @@ class ItemCounts:
         self.returns_key = queue.returns + name
         self.repeats_key = queue.repeats + name
         self._found = [each for each in (attempts, returns) if each]
+        self._confirmed = returns.mod_revision if returns else 0
+        """The last revision at which a worker knew that the counters were those of the job."""
+        self._is_carried = False
         self.unlimited = _number(returns)
         """The number of the item's failures under claims without `attempts`."""
         given_back = max(returns.version - self.unlimited, 0) if returns else 0
@@ -35,8 +38,18 @@ class ItemCounts:
         """The number of the item's earlier claims with `attempts`."""
 
     def are_older(self, revision: int) -> bool:
-        """Whether the attempt counters predate `revision`, left by an earlier item of this key."""
+        """Whether the attempt counters belong to a job from before `revision`."""
+        if self._confirmed >= revision:
+            return False
         return any(each.create_revision < revision for each in self._found)
+
+    def carry_over(self) -> list[Operation]:
+        """Return the operations that mark a put of the item, in the same Txn, as progress.
+
+        Raising both counters leaves the number of attempts as it is.
+        """
+        self._is_carried = True
+        return [put(self.attempts_key, b""), put(self.returns_key, b"%d" % self.unlimited)]
 
     def reset(self, repeats: int = 0) -> list[Operation]:
         """Return operations that reset the item's attempts, and store its redeliveries."""
@@ -48,11 +61,15 @@ class ItemCounts:
 
         `has_counted` says that a counter may have been written since the counters were read.
         """
-        operations = [delete(self._item.key), *(self.reset() if has_counted or self._found else ())]
-        return [*operations, delete(self.repeats_key)] if self._item.version > 1 else operations
+        may_exist = has_counted or self._found or self._is_carried
+        return [delete(self._item.key), *(self.reset() if may_exist else ()), *self.end_of_row()]
+
+    def end_of_row(self) -> list[Operation]:
+        """Return the operations that forget the redeliveries, after a claim without a new job."""
+        return [delete(self.repeats_key)] if self._item.version > 1 else []
 
     def repeats(self, deadline: float | None) -> Plan[int]:
-        """Read how often the item was redelivered because it was rewritten during a claim.
+        """Read how often in a row the item was redelivered because it was rewritten.
 
         This is a separate read because few claims need it.
         """

@@ -5,16 +5,14 @@ moment. `claim.Claim` delivers it at least once. For the item `<queue>/<name>` t
 
 - `__claims/<queue>/<name>`, with a lease, while a worker has it or it is delayed. A delay is
   created together with the item, or has the value `DELAYED`;
-- `__delays/<queue>/<name>`, with a lease, while `put` delays it: `take` ignores claims;
+- `__delays/<queue>/<name>`, with a lease, while `put` delays it;
 - `__claims/<queue>/attempts/<name>`, whose version counts the attempts;
 - `__claims/<queue>/returns/<name>`, whose version counts the attempts that were given back. It is
   subtracted from the other count, because a version cannot be lowered. Failures of claims without
   `attempts` raise both its version and its value;
-- `__claims/<queue>/repeats/<name>`, whose value counts the claims during which another client wrote
-  a new job to the item, under `on_rewrite="auto"`;
+- `__claims/<queue>/repeats/<name>`, whose value counts the claims in a row during which a new job
+  was written to the item, under `on_rewrite="auto"`;
 - `__failed/<queue>/<name>/<revision>` in its place, once it is set aside.
-
-A job may write its progress to its item; `rewrites` tells that from a new job under the same key.
 """
 
 from __future__ import annotations
@@ -30,18 +28,21 @@ from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
+from pykvd.client.recipes import clearing
 from pykvd.client.recipes.items import Items
 from pykvd.client.recipes.keys import new_keys, next_number, unique_key
-from pykvd.client.recipes.queue_names import NameChecks, is_no_item
+from pykvd.client.recipes.queue_names import NameChecks, Survey, is_no_item
+from pykvd.client.recipes.spellings import Spellings
 from pykvd.client.recipes.waiting import commit, commit_spare, pair_of, read
 from pykvd.client.runtime.log import logger
-from pykvd.client.services import batches
+from pykvd.client.services import batches, paging
 from pykvd.client.services.cancellation import GRACE, UNDO_TIMEOUT, finished
-from pykvd.client.services.recipe_keys import CLAIMS, DELAYED, DELAYS, FAILED
-from pykvd.client.txn import Draft, delete, get, lease_of, nested, put, version
+from pykvd.client.services.recipe_keys import DELAYED
+from pykvd.client.txn import Draft, delete, get, nested, put, version
 from pykvd.client.values import DeleteResult, KeyValue, QueueCounts
 from pykvd.common.clocks import in_seconds
 from pykvd.common.etcd.holders import may_be_holder
+from pykvd.common.etcd.queue_keys import CLAIMS, DELAYS, FAILED
 from pykvd.common.hints import with_hint
 from pykvd.pb.writes_pb2 import WriteRequest
 
@@ -83,6 +84,7 @@ class BaseQueue:
         self.repeats = self.claims + b"repeats/"
         self.aside = FAILED + prefix
         self.checks = NameChecks(engine, prefix)
+        self.spellings = Spellings(engine, prefix)
         self.claim_templates: dict[bool, bytes] = {}
         """The serialized Txn of a claim, by whether it counts the attempt."""
 
@@ -100,10 +102,8 @@ class BaseQueue:
         names = ", ".join(quoted(outer + each) for each in (self.prefix, *prefixes))
         grants = ", ".join(quoted(outer + each) for each in (self.claims, self.delays, self.aside))
         return (
-            f"this call uses the keys below {names}. To keep the queue under this name, its user "
-            f"also needs readwrite on the prefixes {grants}. Make a new queue from "
-            "client.namespace(PREFIX), which keeps all its keys inside PREFIX; a namespace misses "
-            "the delays and dead letters of an existing queue, and runs its delayed jobs at once"
+            f"this call uses the keys below {names}. A queue's user also needs readwrite on the "
+            f"prefixes {grants}, which `pykvctl auth app` grants"
         )
 
     def next_keys(self, lane: bytes, many: int, deadline: float) -> Plan[list[bytes]]:
@@ -121,24 +121,27 @@ class BaseQueue:
             NameConflict: the first key is that of a lock or a similar recipe.
 
         """
-        items = Items(
-            self.engine, self.prefix, self.order, self.delays, self.checks, are_delays=True
-        )
+        items = Items(self, is_claiming=False)
         attempt = partial(self._take, items, deadline)
         return self.explained(items.first(attempt, deadline, blocking=blocking))
 
     def failed(self, limit: int) -> Plan[list[KeyValue]]:
         """Return the items that were set aside after their last attempt failed."""
         request = range_request(self.aside, prefix=True, limit=limit)
-        return (yield from self.explained(read(self.engine, request), self.aside)).kvs
+        items: list[KeyValue] = []
+        while True:
+            page = yield from self.explained(read(self.engine, request), self.aside)
+            items += [each for each in page if not self.checks.is_nested(each.key, FAILED)]
+            if not (page.more and page.kvs and len(items) < limit):
+                return items[: limit or None]
+            paging.advance_page(request, page.kvs, max(limit, paging.FIRST_PAGE))
 
     def put_back(self, item: object) -> Plan[bool]:
         """Move a failed item behind those of its priority; False if it is gone."""
         if not isinstance(item, KeyValue):
             raise TypeError(f"item: expected one of failed(), got {type(item).__name__}")
-        if not item.key.startswith(self.aside):
+        if not item.key.startswith(self.aside) or self.checks.is_nested(item.key, FAILED):
             raise ValueError(f"item: {item.key!r} is not a failed item of this queue")
-        self.checks.warn_if_foreign(item.key)
         lane = self.prefix
         deadline = self.engine.deadline(None)
         if self.is_by_key:
@@ -155,7 +158,7 @@ class BaseQueue:
         """
         if not key.startswith(self.prefix) or key == self.prefix:
             raise ValueError(f"key: {key!r} is not an item of this queue")
-        yield from self.explained(self.checks.refuse_holder_at(key, None))
+        yield from self.explained(self.checks.refuse_holders_at([key], None))
         name = key.removeprefix(self.prefix)
         failed = delete(self.aside + name + b"/0", self.aside + name + b"/:")
         draft = Draft().then(get(key, keys_only=True), get(self.claims + name))
@@ -174,20 +177,8 @@ class BaseQueue:
 
     def clear(self) -> Plan[int]:
         """Delete all keys of the queue; returns the number of its items, with the failed ones."""
-        return self.explained(self._clear(), self.aside, self.claims, self.delays)
-
-    def _clear(self) -> Plan[int]:
-        for prefix in (self.prefix, self.aside):
-            yield from self.checks.warn_of_any_foreign(prefix)
-        prefixes = self.prefix, self.aside, self.claims, self.delays
-        operations = [delete(each, prefix=True) for each in prefixes]
-        has_no_lease = lease_of(self.prefix, prefix=True) == 0
-        done = yield from commit(self.engine, Draft().when(has_no_lease).then(*operations))
-        if not done:
-            yield from self.checks.refuse_any_holder()
-            done = yield from commit(self.engine, Draft().then(*operations))
-        items, failed, *_ = (each for each in done.responses if isinstance(each, DeleteResult))
-        return items.deleted + failed.deleted
+        deleting = clearing.clear(self.engine, self.prefix, self.checks)
+        return self.explained(deleting, self.aside, self.claims, self.delays)
 
     def counts(self) -> Plan[QueueCounts]:
         """The numbers of items in each state, at one revision."""
@@ -205,48 +196,70 @@ class BaseQueue:
             *(get(each, prefix=True, count_only=True) for each in (self.prefix, self.aside))
         )
         draft.then(get(self.claims, prefix=True))
-        revision, (items, failed, bookkeeping) = yield from self.checks.read(draft, None)
+        others = yield from self.spellings.others(None)
+        revision, results, claims = yield from self.spellings.read(draft, others, None)
+        items, failed, bookkeeping = results
+        claims |= {each.key.removeprefix(self.claims): each for each in bookkeeping if each.lease}
         # A claim may outlive its item, so look up whether each claimed item still exists.
-        claims = [each for each in bookkeeping if each.lease]
-        keys = [self.prefix + each.key.removeprefix(self.claims) for each in claims]
+        by_key = {self.prefix + name: claim for name, claim in claims.items()}
+        keys = sorted(key for key in by_key if not self.checks.is_nested(key))
         created = yield from batches.create_revisions(self.engine, keys, revision)
-        states = [
-            _state(created.get(key, 0), claim) for key, claim in zip(keys, claims, strict=True)
-        ]
+        states = [_state(created.get(key, 0), by_key[key]) for key in keys]
         claimed = states.count("claimed")
         delayed = states.count("delayed")
-        return QueueCounts(items.count - claimed - delayed, claimed, delayed, failed.count)
+        queued = yield from self.without_nested(b"", items.count, revision)
+        dead = yield from self.without_nested(FAILED, failed.count, revision)
+        return QueueCounts(queued - claimed - delayed, claimed, delayed, dead)
+
+    def without_nested(self, kind: bytes, count: int, revision: int) -> Plan[int]:
+        """Subtract the nested queues' keys from the `count` of the items or failed items."""
+        found = Survey()
+        if count:
+            yield from self.checks.survey(kind, found, revision=revision, hurries=True)
+        return count - found.nested
 
     def _take(self, items: Items, deadline: float | None) -> Plan[bytes | None]:
         item = yield from self._remove_first(items, deadline)
         if item is None:
             return None
-        # Check in the client too that the removed key is a queue item and not a lock's key. The
-        # server's check misses keys whose writes are not yet applied from the Raft log, and servers
-        # of pykvd 0.8.0 do not check.
+        # Below level 6 a member's check for a lock's key misses those that it has not applied yet.
         if is_no_item(item):
-            items.note_holder()
+            items.note_conflict()
             self.checks.refuse_holder(item, is_deleted=True)
-        self.checks.warn_if_foreign(item.key)
         return item.value
 
     def _remove_first(self, items: Items, deadline: float | None) -> Plan[KeyValue | None]:
-        if not items.saw_holder:
+        if items.may_pick:
             try:
-                item = yield from self._remove(items.pick(self._deleting, None), deadline)
+                item = yield from self._remove(self._pick(items), deadline)
                 if item or not items.saw_copies:
                     return item
             except errors.Unimplemented:
                 pass
             except errors.NameConflict as refusal:
-                items.note_holder()
+                items.note_conflict()
                 if refusal.maybe_applied:
                     raise
+                if items.may_pick:
+                    yield from items.name_holder(deadline)
+                    return None
         if not (free := (yield from items.candidates(deadline))):
             return None
-        yield from self.checks.refuse_holder_at(free[0].key, deadline)
+        yield from self.checks.refuse_holders_at([free[0].key], deadline)
         free[1:] = takewhile(lambda each: not may_be_holder(each.key), free[1:])
         return (yield from self._remove(items.try_each(free, self._deleting, None), deadline))
+
+    def _pick(self, items: Items) -> Plan[TxnResult | None]:
+        """Have the member delete the first item.
+
+        Below level 6 that may be the item of a nested queue, which is then put back.
+        """
+        done = yield from items.pick(self._deleting, None)
+        if (item := _removed(done)) and self.checks.skips(item.key):
+            items.note_conflict()
+            yield from self._restore(item, item.key)
+            return None
+        return done
 
     def _deleting(self, name: bytes) -> Draft:
         return Draft().then(delete(self.prefix + name, prev_kv=True))
@@ -261,9 +274,8 @@ class BaseQueue:
         removed: list[KeyValue] = []
 
         def remove() -> Plan[KeyValue | None]:
-            done = yield from write
-            if done and isinstance(done.responses[0], DeleteResult):
-                removed.extend(done.responses[0].previous)
+            if item := _removed((yield from write)):
+                removed.append(item)
             return removed[0] if removed else None
 
         # Always set a deadline: with one, the blocking client makes the write in another thread,
@@ -289,13 +301,19 @@ class BaseQueue:
             with contextlib.suppress(TimeoutError):
                 yield from finished(self.engine, restoring, again, now + timeout - GRACE)
 
-    def _restore(self, item: KeyValue) -> Plan[None]:
-        """Put back an item that was removed for a caller who has stopped waiting."""
-        draft = Draft().then(put(unique_key(item.key, item.mod_revision), item.value))
+    def _restore(self, item: KeyValue, key: bytes = b"") -> Plan[None]:
+        """Put back a removed item that is not delivered, under `key` or else a new key."""
+        draft = Draft().then(put(key or unique_key(item.key, item.mod_revision), item.value))
         try:
             yield from commit_spare(self.engine, draft, UNDO_TIMEOUT)
         except errors.EtcdError as error:
             logger().warning("%r may be lost, as putting it back failed: %s", item.key, error)
+
+
+def _removed(done: TxnResult | None) -> KeyValue | None:
+    """Return the item that a Txn has deleted, if any."""
+    deletion = done.responses[0] if done else None
+    return next(iter(deletion.previous), None) if isinstance(deletion, DeleteResult) else None
 
 
 def _state(created: int, claim: KeyValue | None) -> str:

@@ -1,66 +1,59 @@
-"""Detects clashes with a queue's name: locks, nested queues, and use through a namespace."""
+"""Finds the keys below a queue's name that are not its own: those of locks and nested queues."""
 
 from __future__ import annotations
 
 import re
-from functools import lru_cache
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
-from pykvd.client.core import methods
-from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.misuse import quoted, warn_once
 from pykvd.client.inputs.requests import range_request
-from pykvd.client.recipes.keys import is_generated
-from pykvd.client.recipes.waiting import only, read
+from pykvd.client.recipes.waiting import read
 from pykvd.client.services import batches, paging
-from pykvd.client.services.recipe_keys import CLAIMS, FAILED, queue_of
-from pykvd.client.txn import Draft, Operation, get, txn_result
-from pykvd.client.values import RangeResult
-from pykvd.common.etcd.holders import is_holder, may_be_holder
+from pykvd.common.etcd import holders
+from pykvd.common.etcd.queue_keys import CLAIMS, FAILED, nested_folder
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.values import KeyValue, TxnResult
+    from pykvd.client.values import KeyValue
 
-NAMESPACES_MAX: Final = 4
-"""How many beginnings of a queue's name are tried as a namespace."""
 SCAN_PAGE: Final = 1000
 _APART: Final = "give each recipe a name of its own, such as 'queues/mail' and 'locks/mail'"
-_OWN_ITEM: Final = re.compile(rb"(\d{5}/)?\d{34}")
-_SEPARATOR: Final = re.compile(rb"[/:._-]")
+# Matches the name of a queue's own item up to the first digits of its time, which change daily.
+_OWN_DAY: Final = re.compile(rb"(\d{5}/)?\d{5}(?=\d{29})")
+_COUNTER: Final = re.compile(rb"\A(attempts|repeats|returns)/")
+# Matches the first digits of the time in a key that a queue has made; they last for months.
+_SEASON: Final = re.compile(rb"\d{3}(?=\d{31})")
 
 
 def is_no_item(pair: KeyValue) -> bool:
-    """Whether a key among a queue's items belongs to a lock or a similar recipe.
-
-    A double barrier's `ready` key has no value, so a `ready` key with a value is an item.
-    """
-    return is_holder(pair.key, pair.lease) and not (pair.value and pair.key.endswith(b"/ready"))
+    """Whether a key among a queue's items belongs to a lock or a similar recipe."""
+    return holders.is_no_item(pair.key, pair.lease, pair.value)
 
 
-@lru_cache(maxsize=1024)
-def _claims_by_namespace(name: bytes) -> dict[bytes, Operation]:
-    """Build reads that count the claims made on this queue from within a namespace.
+@dataclass
+class Survey:
+    """What a scan has found below a queue's prefixes."""
 
-    There is one read for each way to split the queue's name into a namespace and the rest.
-    """
-    ends = [each.end() for each in _SEPARATOR.finditer(name)][:NAMESPACES_MAX]
-    return {
-        name[:end]: get(name[:end] + CLAIMS + name[end:] + b"/", prefix=True, count_only=True)
-        for end in ends
-    }
+    revision: int = 0
+    """The revision at which the scan began."""
+    nested: int = 0
+    """The number of keys that belong to nested queues."""
+    nested_names: set[bytes] = field(default_factory=set)
+    """Beginnings of names that cover those keys, and the next keys of the same queues."""
+    suspects: list[bytes] = field(default_factory=list)
+    """The keys whose names fit a lock or a similar recipe."""
 
 
 class NameChecks:
-    """Checks that the keys below one queue's name belong to that queue alone."""
+    """Tells the keys of the queue whose items are below `prefix` from those of other recipes."""
 
     def __init__(self, engine: Engine, prefix: bytes) -> None:
         self._engine = engine
         self._prefix = prefix
         self._name = prefix[:-1]
-        self._user: str | None = None
 
     def refuse_holder(self, pair: KeyValue, *, is_deleted: bool = False) -> None:
         """Raise NameConflict if a key among the items belongs to a lock or a similar recipe."""
@@ -71,98 +64,75 @@ class NameChecks:
                 f"semaphore, election or double barrier; {_APART}"
             )
 
-    def refuse_holder_at(self, key: bytes, deadline: float | None) -> Plan[None]:
-        """Read a key, and raise NameConflict if it belongs to a lock or a similar recipe."""
-        if not may_be_holder(key):
-            return
-        # Read the value too, since etcd 3.7 leaves the lease out of a `keys_only` response.
-        if pair := only((yield from read(self._engine, range_request(key), deadline))):
-            self.refuse_holder(pair)
-
-    def refuse_any_holder(self) -> Plan[None]:
-        """Raise NameConflict if any key of the queue belongs to a lock or a similar recipe."""
-        request = range_request(self._prefix, prefix=True, limit=SCAN_PAGE, keys_only=True)
-        while True:
-            page = yield from read(self._engine, request)
-            keys = [pair.key for pair in page if may_be_holder(pair.key)]
-            for pair in filter(None, (yield from batches.read(self._engine, keys, 0, None))):
+    def refuse_holders_at(self, keys: list[bytes], deadline: float | None) -> Plan[None]:
+        """Read keys, and raise NameConflict if one belongs to a lock or a similar recipe."""
+        # Read the values too, since etcd 3.7 leaves the lease out of a `keys_only` response.
+        if suspects := list(filter(holders.may_be_holder, keys)):
+            timeout = self._engine.timeout_until(deadline)
+            for pair in filter(None, (yield from batches.read(self._engine, suspects, 0, timeout))):
                 self.refuse_holder(pair)
-            if not page.more:
-                return
-            paging.advance_page(request, page.kvs, SCAN_PAGE)
 
-    def warn_if_foreign(self, key: bytes) -> None:
-        """Warn if an item's key belongs to another queue, whose name is nested under this one's.
+    def is_nested(self, key: bytes, kind: bytes = b"") -> bool:
+        """Whether a key belongs to a nested queue; `kind` is CLAIMS or the like for bookkeeping."""
+        return bool(nested_folder(self._item_name(key, kind)))
 
-        The key may also be that of a failed item.
-        """
-        if not key.startswith(self._prefix):
-            key = key.removeprefix(FAILED).rpartition(b"/")[0]
-        # Warn only of keys that pykvd has generated, which end in 34 digits. A key that a program
-        # has chosen may end with a number too, without belonging to a nested queue.
-        if len(owner := queue_of(key)) > len(self._prefix) and is_generated(key):
+    def skips(self, key: bytes) -> bool:
+        """Whether a key among the items belongs to a nested queue; warns of the first such key."""
+        if is_nested := self.is_nested(key):
             text = (
-                f"the queue {quoted(self._name)} takes {quoted(key)}, an item of the queue "
-                f"{quoted(owner[:-1])}; name queues side by side, such as 'mail' and 'mail-dead'"
+                f"the queue {quoted(self._name)} skips {quoted(key)}, a key of a queue with a "
+                "longer name; name queues side by side, such as 'mail' and 'mail-dead'"
             )
-            warn_once(self._engine, "foreign", self._name, text)
+            warn_once(self._engine, "nested", self._name, text)
+        return is_nested
 
-    def warn_of_any_foreign(self, prefix: bytes) -> Plan[None]:
-        """Warn if a nested queue has made any key below `prefix`, that of items or failed items."""
-        request = range_request(prefix, prefix=True, limit=paging.FIRST_PAGE, keys_only=True)
+    def survey(
+        self,
+        kind: bytes,
+        found: Survey,
+        *,
+        since: int = 0,
+        revision: int = 0,
+        hurries: bool = False,
+    ) -> Plan[None]:
+        """Scan the keys of one `kind`, or the items if that is empty, and add them to `found`.
+
+        Only keys that were created after `since` are read, as of `revision` if that is given. With
+        `hurries` the scan jumps over a long backlog, and so misses a nested queue whose name begins
+        with the same five digits as the time of an item there.
+        """
+        prefix = kind + self._prefix
+        request = range_request(
+            prefix, prefix=True, limit=SCAN_PAGE, revision=revision, keys_only=True
+        )
+        request.min_create_revision = since and since + 1
         while True:
             page = yield from read(self._engine, request)
+            found.revision = found.revision or page.revision
             for pair in page:
-                self.warn_if_foreign(pair.key)
-            if not page.more:
+                self._note(pair.key, kind, found)
+            if not (page.more and page.kvs):
                 return
             paging.advance_page(request, page.kvs, SCAN_PAGE)
-            # Jump over this queue's own items, whose keys begin with the same digits (of a time or
-            # a priority), instead of reading a long backlog.
-            if own := _OWN_ITEM.match(page[-1].key, len(prefix)):
-                request.key = prefix + own[0][:4] + b":"  # ":" is the byte after "9"
+            last = page[-1].key
+            own = _OWN_DAY.match(last, len(prefix)) if hurries else None
+            if own and not self.is_nested(last, kind):
+                request.key = prefix + own[0] + b":"  # ":" is the byte after "9"
 
-    def read(self, draft: Draft, timeout: float | None) -> Plan[tuple[int, list[RangeResult]]]:
-        """Run the reads of the transaction `draft`, and return the revision and their results.
+    def _note(self, key: bytes, kind: bytes, found: Survey) -> None:
+        item_name = self._item_name(key, kind)
+        if folder := nested_folder(item_name):
+            found.nested += 1
+            season = _SEASON.match(item_name, len(folder))
+            name = folder + (season[0] if season else b"")
+            counter = _COUNTER.match(key.removeprefix(CLAIMS + self._prefix)) if kind else None
+            found.nested_names.add((counter[0] if counter else b"") + name)
+        elif not kind and holders.may_be_holder(key):
+            found.suspects.append(key)
 
-        The same request counts the queue's claims in namespaces, and a warning is given if it finds
-        any.
-        """
-        inner = self._inner_claims()
-        both = Draft().then(*draft.request.success[:], *inner.values()) if inner else draft
-        try:
-            done = yield from self._read(both, timeout)
-        except (errors.PermissionDenied, errors.TooManyOps):
-            if not inner:
-                raise
-            done = yield from self._read(draft, timeout)
-        if not done:
-            raise errors.DataLoss("the server has refused a read without a condition")
-        results = [each for each in done.responses if isinstance(each, RangeResult)]
-        asked = len(draft.request.success)
-        for each, found in zip(inner, results[asked:], strict=False):
-            if found.count:
-                self._warn_of_namespace(prefix_of(self._engine) + each)
-        return done.revision, results[:asked]
-
-    def _inner_claims(self) -> dict[bytes, Operation]:
-        """Return reads that detect workers who use this queue through a namespace.
-
-        There are none for a user other than root, who may lack the permission.
-        """
-        if (reads := _claims_by_namespace(self._name)) and self._user is None:
-            # Ask for the user only once, because that may read a certificate.
-            self._user = self._engine.user()
-        return reads if self._user in ("", "root") else {}
-
-    def _read(self, draft: Draft, timeout: float | None) -> Plan[TxnResult]:
-        response = yield from self._engine.call(methods.REPEATABLE_TXN, draft.request, timeout)
-        return txn_result(draft.request, response)
-
-    def _warn_of_namespace(self, namespace: bytes) -> None:
-        text = (
-            f"the queue {quoted(prefix_of(self._engine) + self._name)} is used both in the "
-            f"namespace {quoted(namespace)} and by a longer name; the two share items, but not "
-            "claims, delays or failed items: make the queue from the same namespace everywhere"
-        )
-        warn_once(self._engine, "namespace", self._name, text)
+    def _item_name(self, key: bytes, kind: bytes) -> bytes:
+        """Return the name of the item that a key of this `kind` is about."""
+        name = key.removeprefix(kind + self._prefix)
+        if kind == FAILED:
+            return name.rpartition(b"/")[0]
+        return _COUNTER.sub(b"", name) if kind == CLAIMS else name

@@ -10,14 +10,12 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from pykvd.common.etcd.holders import is_named_after
+from pykvd.common.etcd.queue_keys import CLAIMS, DELAYS
 
 if TYPE_CHECKING:
     from pykvd.client.values import KeyValue
     from pykvd.pb import kv_pb2
 
-CLAIMS: Final = b"__claims/"
-DELAYS: Final = b"__delays/"
-FAILED: Final = b"__failed/"
 DELAYED: Final = b"delayed"
 """The value of a claim that only times the delay before the next attempt."""
 

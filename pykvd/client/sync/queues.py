@@ -61,6 +61,7 @@ class Claim:
             ),
             advice="call `claim` anew for each job",
         )
+        self._runner = runner
         self._timeout = timeout
         self._blocking = arguments.flag("blocking", blocking)
         self._name = items.name
@@ -89,6 +90,16 @@ class Claim:
         """
         return self._acquisitions.fenced().recipe.held()
 
+    def progress(self, value: Data) -> bool:
+        """Replace the item's value without making it a new job: a later attempt gets this value.
+
+        The item keeps its attempts and its lease. Returns False, and writes nothing, if the claim
+        is lost, the item is gone, or a new job was written to it. Raises RuntimeError if the caller
+        has no item.
+        """
+        data = arguments.data("value", value)
+        return self._runner.run(self._acquisitions.fenced().recipe.progress(data))
+
     def give_back(self) -> None:
         """Free the item at once, without using an attempt; the end of the block then does nothing.
 
@@ -105,7 +116,7 @@ class Claim:
     def __enter__(self) -> bytes:
         deadline = arguments.deadline(self._timeout)
         use = self._acquisitions.new(self)
-        claiming = use.recipe.begin(deadline, blocking=self._blocking)
+        claiming = use.recipe.begin(use.tenure, deadline, blocking=self._blocking)
         return use.run(self._acquisitions.entering(use, claiming))
 
     @with_statement
@@ -133,6 +144,8 @@ class Claim:
         finally:
             if use.recipe.was_lost:
                 self._block.lost(failed=bool(failure))
+        if use.recipe.complaint and not failure:
+            raise RuntimeError(use.recipe.complaint)
 
 
 class _Taking:
@@ -146,7 +159,7 @@ class _Taking:
         return f"<{type(self).__name__} {self._queue.name!r}>"
 
     def get(self, timeout: Duration | None = None, *, blocking: bool = True) -> bytes:
-        """Remove the first item and return it, waiting for one if there is none.
+        """Remove the first item that is neither claimed nor delayed and return it, or wait for one.
 
         It is delivered at most once: an item is lost if the process, or the connection, dies at
         that moment. Raises QueueEmpty after `timeout`; with `blocking=False`, at once if no item
@@ -168,8 +181,8 @@ class _Taking:
     ) -> Claim:
         """Work on the first item that is free: `with queue.claim() as item:`.
 
-        It is delivered at least once: again if the block raises or the worker dies. `get`, and
-        clients in other languages, take claimed items too.
+        It is delivered at least once: again if the block raises or the worker dies. Clients in
+        other languages take claimed items too.
 
         Args:
             timeout: seconds that entering waits for an item, before it raises QueueEmpty.
@@ -182,8 +195,9 @@ class _Taking:
                 `"warn"`, `"raise"` LeaseLost, or `"ignore"`.
             on_rewrite: what a write to the item during the block is. `"deliver"`: a new job, which
                 is delivered afterwards. `"progress"`: a note of this job, deleted with it.
-                `"auto"`: progress if this client has written it, else a new job; but an item
-                whose key the queue has made is delivered again only once.
+                `"auto"`: a new job, unless the item could then come for ever. So the block's own
+                put raises RuntimeError and sets the item aside, and so does the tenth redelivery
+                in a row. `Claim.progress` is never a new job.
 
         """
         return Claim(

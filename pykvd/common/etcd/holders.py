@@ -1,4 +1,7 @@
-"""Recognizes the keys of locks, semaphores, elections and double barriers, ours and etcd's."""
+"""Recognizes the keys of locks, semaphores, elections and double barriers, ours and etcd's.
+
+Members apply picks by these rules, so a change of their results needs a new feature level.
+"""
 
 import re
 from typing import Final
@@ -18,6 +21,14 @@ def is_named_after(key: bytes, lease: int) -> bool:
 def is_holder(key: bytes, lease: int) -> bool:
     """Whether a key with this lease belongs to a lock, semaphore, election or double barrier."""
     return bool(lease) and (is_named_after(key, lease) or _HELPER.search(key) is not None)
+
+
+def is_no_item(key: bytes, lease: int, value: bytes) -> bool:
+    """Whether a key among a queue's items belongs to a lock or a similar recipe.
+
+    A double barrier's `ready` key has no value, so a `ready` key with a value is an item.
+    """
+    return is_holder(key, lease) and not (value and key.endswith(b"/ready"))
 
 
 def may_be_holder(key: bytes) -> bool:

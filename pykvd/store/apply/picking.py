@@ -13,18 +13,22 @@ from typing import Final, NamedTuple
 
 from sortedcontainers import SortedList
 
-from pykvd.common.etcd.holders import is_holder
+from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.etcd.holders import is_holder, is_no_item
 from pykvd.common.etcd.keyrange import prefix_end
+from pykvd.common.etcd.queue_keys import hiding_prefixes, nested_folder
 from pykvd.common.levels import Level
+from pykvd.common.status import HOLDER_IN_QUEUE
 from pykvd.common.steps import ITEM_BYTES, Work
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply.cluster_state import ClusterState
+from pykvd.store.apply.validate import is_read_only
 from pykvd.store.auth.identity import Identity
 from pykvd.store.auth.store import AuthStore
 from pykvd.store.mvcc.index import ids_of
 from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp
-from pykvd.store.mvcc.record import MAIN_SHIFT
+from pykvd.store.mvcc.record import MAIN_SHIFT, parse
 from pykvd.store.mvcc.store import Store
 
 OPERATIONS_MAX: Final = 4
@@ -36,7 +40,7 @@ SHORT = 16
 #: many items first.
 LOOKAHEAD: Final = 128
 #: A queue whose free items are kept sorted has a weight, which estimates its memory: this number,
-#: plus one for each item and for each byte of the queue's key prefixes.
+#: plus one for each item, each byte of the template's prefixes, and each further prefix.
 QUEUE_WEIGHT = 64
 #: Limits the memory of the queues that are kept sorted: their total weight (about one per item) is
 #: at most WEIGHT_MIN plus this factor times the number of keys in the store.
@@ -65,7 +69,6 @@ def is_template(request: TxnOp) -> bool:
         request.single_keys
         and not request.failure
         and 0 < len(request.success) <= OPERATIONS_MAX
-        and len(reads) < len(request.success) + len(request.compare)
         and not any(op.options or op.revision for op in reads)
         and [(each.target, each.result, each.number) for each in request.compare] in ([], [absent])
     )
@@ -89,6 +92,8 @@ class _Queue(NamedTuple):
     prefix: bytes
     claims: bytes
     by_key: bool
+    #: From level 6 on, the prefixes of the queue's claims and delays in all namespaces.
+    hiding: tuple[bytes, ...]
     #: Whether a queue item counts as taken only if its claim, the key that a worker writes to take
     #: it, has a lease. An imported claim has no lease, so it would never expire and would hide its
     #: item for ever.
@@ -98,9 +103,28 @@ class _Queue(NamedTuple):
         """Return the queue item with this key, or None if it is missing or already claimed."""
         revision = store.index.mod_revision(key)
         taken = store.lease_of if self.needs_lease else store.index.live
-        if not revision or (self.claims and self.claims + key[len(self.prefix) :] in taken):
+        name = key[len(self.prefix) :]
+        if not revision or (self.claims and self.claims + name in taken):
+            return None
+        if self.hiding and (nested_folder(name) or self._is_hidden(store, key, name)):
             return None
         return 0 if self.by_key else revision, key
+
+    def _is_hidden(self, store: Store, key: bytes, name: bytes) -> bool:
+        found = store.index.find(key)
+        assert found is not None
+        _, created, _ = found
+        for prefix in self.hiding:
+            hiding = prefix + name
+            # A claim or delay that is older than the item was left by an earlier item of that key.
+            if hiding in store.lease_of and store.index.mod_revision(hiding) >= created:
+                return True
+        return False
+
+    @property
+    def prefixes(self) -> set[bytes]:
+        """The prefixes of all keys that decide which items are free."""
+        return {self.prefix, self.claims, *self.hiding} - {b""}
 
     def lower_bound(self, store: Store, keys: list[bytes]) -> _Item:
         """Return a queue position that none of `keys` precedes; they must be live and ascend."""
@@ -147,7 +171,8 @@ class _FreeItems:
 
     def read(self) -> Work[None]:
         store = self._store
-        step = 1 + store.step // (2 + len(self.queue.claims) // ITEM_BYTES)
+        lookup_bytes = len(self.queue.claims) + sum(map(len, self.queue.hiding))
+        step = 1 + store.step // (2 + lookup_bytes // ITEM_BYTES)
         while self._unread:
             keys, self._unread = store.index.first_keys(*self._unread, step)
             if keys:
@@ -200,22 +225,38 @@ class Picker:
         self._weight = 0
         self._listen()
 
+    @property
+    def decides_conflicts(self) -> bool:
+        """Whether picks spare the keys of locks, of nested queues and of other namespaces."""
+        return self._cluster.level >= Level.V0_15
+
     def pick(self, template: TxnOp, order: int) -> Work[TxnOp]:
-        """Return the Txn that takes a queue's first free item; an empty Txn if none is free."""
+        """Return the Txn that takes a queue's first free item; an empty Txn if none is free.
+
+        Raises RpcError if the Txn would change the key of a lock or similar recipe.
+        """
         queue = self._queue(template, order)
         prefix = queue.prefix
         free = [key for _, key in (yield from self._first(queue))]
+        if free and self.decides_conflicts and not is_read_only(template):
+            self._refuse_holder(free[0])
         ops = [_completed(op, key[len(prefix) :]) for key in free[:1] for op in template.success]
         for key in free[1:]:
             counting = rpc.RangeRequest(key=key, count_only=True)
             ops.append(RangeOp(key, 0, serializable=False, options=counting))
         return TxnOp([], ops, [], single_keys=True)
 
+    def _refuse_holder(self, key: bytes) -> None:
+        lease = self._store.lease_of.get(key, 0)
+        stored = self._store.get(key) if is_holder(key, lease) else None
+        if stored and is_no_item(key, lease, parse(stored).value):
+            raise RpcError(Code.FAILED_PRECONDITION, HOLDER_IN_QUEUE)
+
     def sees_holder(self, template: TxnOp, order: int) -> Work[bool]:
         """Whether taking a queue's next item now could take the key of a lock or similar recipe."""
         lease_of = self._store.lease_of
         index = self._store.index
-        if not lease_of:
+        if not lease_of or self.decides_conflicts:
             return False
         self._catch_up()
         queue = self._queue(template, order)
@@ -229,9 +270,11 @@ class Picker:
         return bool(items.holders)
 
     def _queue(self, template: TxnOp, order: int) -> _Queue:
+        prefix = _prefix(template.success[0])
         return _Queue(
-            prefix=_prefix(template.success[0]),
+            prefix=prefix,
             claims=template.compare[0].key if template.compare else b"",
+            hiding=hiding_prefixes(prefix) if self.decides_conflicts else (),
             by_key=order == WriteRequest.BY_KEY,
             needs_lease=self._cluster.level >= Level.V0_7,
         )
@@ -244,15 +287,16 @@ class Picker:
             self._drop(queue)
         if queue not in self._followed:
             keys = islice(store.index.keys(queue.prefix, prefix_end(queue.prefix)), SHORT)
-            free = sorted(item for key in keys if (item := queue.item(store, key)))
+            in_order = keys if queue.by_key else sorted(keys, key=store.index.mod_revision)
+            free = list(islice(filter(None, (queue.item(store, key) for key in in_order)), _WANTED))
             if count <= SHORT or (queue.by_key and len(free) >= _WANTED):
-                return free[:_WANTED]
+                return free
         return (yield from self._follow(queue, count).first())
 
     def _follow(self, queue: _Queue, count: int) -> _FreeItems:
         items = self._followed.get(queue) or self._add(queue)
         self._followed.move_to_end(queue)
-        weight = QUEUE_WEIGHT + count + len(queue.prefix) + len(queue.claims)
+        weight = QUEUE_WEIGHT + count + len(queue.prefix) + len(queue.claims) + len(queue.hiding)
         self._weight += weight - items.weight
         items.weight = weight
         items.changes = 0
@@ -262,7 +306,7 @@ class Picker:
 
     def _add(self, queue: _Queue) -> _FreeItems:
         items = self._followed[queue] = _FreeItems(self._store, queue)
-        for prefix in {queue.prefix, queue.claims} - {b""}:
+        for prefix in queue.prefixes:
             sharing = self._by_prefix[prefix] = (*self._by_prefix.get(prefix, ()), items)
             if len(sharing) > SHARING_MAX:
                 self._drop(sharing[0].queue)
@@ -272,7 +316,7 @@ class Picker:
     def _drop(self, queue: _Queue) -> None:
         if items := self._followed.pop(queue, None):
             self._weight -= items.weight
-            for prefix in {queue.prefix, queue.claims} - {b""}:
+            for prefix in queue.prefixes:
                 if others := tuple(x for x in self._by_prefix.pop(prefix) if x is not items):
                     self._by_prefix[prefix] = others
             self._listen()

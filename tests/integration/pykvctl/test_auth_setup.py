@@ -97,9 +97,15 @@ def test_a_user_created_by_auth_app_can_use_queues_without_permission_denied_log
             tasks.put("later", delay=600)
             with pytest.raises(errors.QueueEmpty):
                 tasks.get(blocking=False)
+            whole = shop.queue("/shop/tasks")
+            whole.put_many(["fails", "waits"])
+            whole.put("later", delay=600)
+            with pytest.raises(KeyError), whole.claim(attempts=1):
+                raise KeyError
+            assert whole.counts() == (1, 0, 2, 1)
             assert "request denied" not in caplog.text
-            with pytest.raises(errors.PermissionDenied, match="__failed//shop/tasks/"):
-                shop.queue("/shop/tasks").failed()
+            with pytest.raises(errors.PermissionDenied, match="__failed//other/tasks/"):
+                shop.queue("/other/tasks").failed()
             assert "request denied" in caplog.text
 
 

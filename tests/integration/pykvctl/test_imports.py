@@ -19,7 +19,7 @@ OURS = {
     "pykvd.client": "errors transport",
     "pykvd.client.core": """
         attempts continuity deleted_ranges engine failures health identity login methods
-        own_writes pool recent retry steps
+        pool recent retry steps
     """,
     "pykvd.client.inputs": "arguments requests",
     "pykvd.client.runtime": "endings finalizers forking log threads",

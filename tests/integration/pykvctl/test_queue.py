@@ -158,11 +158,13 @@ def test_queue_retry_preserves_the_priority_of_failed_items(cli, client, name):
 
 
 @pytest.mark.parametrize("inner", ["high", "12345", "1" * 19])
-def test_queue_retry_on_a_parent_prefix_returns_a_failed_item_to_its_own_nested_queue(
+def test_queue_retry_on_a_parent_prefix_takes_a_nested_queues_item_only_by_its_key(
     cli, client, name, inner
 ):
     queue = with_failed(client.queue(f"{name}/{inner}"), "job")
     cli("queue", "retry", name, "--all")
+    (failed,) = queue.failed()
+    cli("queue", "retry", name, failed.key.decode())
     (item,) = client.range(name, prefix=True)
     assert item.key.decode().rpartition("/")[0] == f"{name}/{inner}"
     assert drained(queue) == [b"job"]

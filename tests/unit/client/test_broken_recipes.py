@@ -6,11 +6,23 @@ from pykvd.client import errors
 from pykvd.client.aio import acquisition
 from pykvd.client.core.watching import WatchPosition
 from pykvd.client.history import reverting, undoing_prefix
-from pykvd.client.recipes import acquisitions, barrier, claim, election, items, leading, line, queue
+from pykvd.client.recipes import (
+    acquisitions,
+    barrier,
+    claim,
+    election,
+    items,
+    leading,
+    line,
+    queue,
+    rewrites,
+)
 from pykvd.client.recipes.contender import ContenderKey
+from pykvd.client.recipes.queue_names import NameChecks
 from pykvd.client.recipes.waiting import commit
 from pykvd.client.txn import Draft, put, version
 from pykvd.common.caller_warnings import warn_caller
+from pykvd.store.apply import picking
 from tests.unit.client.simulated.member import ETCD
 from tests.unit.client.simulated.model import Run
 from tests.unit.client.simulated.recipes.queues import Queueing
@@ -137,8 +149,8 @@ def test_simulation_catches_a_planted_bug_where_claiming_a_queue_item_fails_at_a
 def test_simulation_catches_a_planted_bug_where_a_leaseless_claim_key_blocks_a_queue_item(
     monkeypatch,
 ):
-    def look(self, read, deadline):
-        seen = yield from sound(self, read, deadline)
+    def look(self, read, deadline, **options):
+        seen = yield from sound(self, read, deadline, **options)
         return seen._replace(free=[]) if seen.has_copies else seen
 
     sound = items.Items._poll
@@ -146,19 +158,29 @@ def test_simulation_catches_a_planted_bug_where_a_leaseless_claim_key_blocks_a_q
     finds("does not finish", recipe="queue claim", level=ETCD, workers=1, faults=("meddling",))
 
 
-@pytest.mark.parametrize("is_generated", [False, True])
-def test_simulation_catches_a_planted_bug_in_when_overwritten_queue_items_are_redelivered(
-    monkeypatch, is_generated
-):
-    monkeypatch.setattr(claim, "is_generated", lambda _: is_generated)
-    finds("instead of|lacks", recipe="rewritten job")
+def test_simulation_catches_a_planted_bug_taking_a_new_job_for_progress(monkeypatch):
+    def is_same_job(self):
+        return version(self.key) > 0
+
+    monkeypatch.setattr(rewrites.ClaimedItem, "is_same_job", is_same_job)
+    finds("instead of|overwritten a new job", recipe="rewritten job")
 
 
-def test_simulation_catches_a_planted_bug_discarding_a_write_to_a_queue_item_without_warning(
-    monkeypatch,
+@pytest.mark.parametrize(
+    ("owner", "name", "broken", "text"),
+    [
+        (picking, "nested_folder", lambda _: b"", "gets b'nested'"),
+        (picking._Queue, "_is_hidden", lambda *_: False, "gets b'delayed'"),
+        (picking.Picker, "_refuse_holder", lambda *_: None, "deleted a lock"),
+    ],
+    ids=["nested queue", "delay", "lock"],
+)
+def test_simulation_catches_a_planted_bug_in_what_a_pick_spares(
+    monkeypatch, owner, name, broken, text
 ):
-    monkeypatch.setattr(claim.Claim, "_warn_if_discarded", lambda *_: None)
-    finds("lacks.*discarded", recipe="rewritten job")
+    monkeypatch.setattr(owner, name, broken)
+    monkeypatch.setattr(NameChecks, "skips", lambda *_: False)
+    finds(text, recipe="neighbours", level=6)
 
 
 def test_simulation_catches_a_planted_bug_where_a_queue_wait_ends_at_its_first_failed_read(

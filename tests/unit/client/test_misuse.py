@@ -20,7 +20,7 @@ from tests.unit.client.simulated.network import Faults
 from tests.unit.client.virtual_runs import at_level, running, take, work
 
 
-@pytest.fixture(params=[pytest.param("etcd", marks=pytest.mark.slow), 5])
+@pytest.fixture(params=[pytest.param("etcd", marks=pytest.mark.slow), 5, 6])
 def world(request):
     return at_level(request.param)
 
@@ -78,11 +78,12 @@ def test_a_waiting_queue_worker_raises_name_conflict_when_a_lock_takes_the_queue
                 await worker
 
 
-def test_queue_get_deletes_a_lock_key_under_its_prefix_only_once_and_raises_name_conflict(
+def test_below_level_6_queue_get_deletes_a_lock_key_at_most_once_and_raises_name_conflict(
     monkeypatch,
 ):
     world = at_level(5)
-    # As a member of 0.8.0, or one that has not applied the lock's key yet.
+    # As if the lock's key came after the poll, and the member had not applied it yet.
+    monkeypatch.setattr(items, "is_holder", lambda *_: False)
     monkeypatch.setattr(
         items, "Extension", lambda fields: Extension(WriteRequest(pick=fields.pick))
     )
@@ -97,37 +98,6 @@ def test_queue_get_deletes_a_lock_key_under_its_prefix_only_once_and_raises_name
                 assert await queue.get() == b"b"
                 with pytest.raises(errors.NameConflict, match=outcome):
                     await queue.get()
-
-
-def test_queue_clear_warns_when_it_removes_failed_items_of_another_queue_under_its_prefix(world):
-    @running(world)
-    async def _(client):
-        for name in ("q", "r/high"):
-            await client.queue(name).put("a")
-            await work(client.queue(name), fails=True, attempts=1)
-        assert await client.queue("q").clear() == 1
-        with one_warning("an item of the queue 'r/high'", at="clear()"):
-            assert await client.queue("r").clear() == 1
-
-
-def test_queue_put_back_warns_if_the_failed_item_is_from_another_queue_under_its_prefix(world):
-    @running(world)
-    async def _(client):
-        await client.queue("q/high").put("a")
-        await work(client.queue("q/high"), fails=True, attempts=1)
-        with one_warning("an item of the queue 'q/high'", at="put_back("):
-            assert await client.queue("q").put_back(*await client.queue("q").failed())
-
-
-@pytest.mark.parametrize("inner", ["q/0", "q/2027", "q/dead"])
-def test_queue_clear_warns_of_another_queue_under_its_prefix_even_among_many_items(world, inner):
-    @running(world)
-    async def _(client):
-        await client.queue("q").put_many(["own"] * 40)
-        await client.put_many({f"q/{first}{n}": "named" for first in "az" for n in range(70)})
-        await client.queue(inner).put("a")
-        with one_warning(f"an item of the queue '{inner}'", at="clear()"):
-            assert await client.queue("q").clear() == 181
 
 
 @pytest.mark.parametrize("call", ["get", "claim", "clear"])
@@ -165,7 +135,8 @@ def test_queue_items_named_by_url_are_delivered_without_a_warning(world):
 def test_queue_get_returns_its_item_even_if_warnings_are_turned_into_errors(world):
     @running(world)
     async def _(client):
-        await client.namespace("shop/").queue("q").put("a", delay=600)
+        await client.queue("shop/q/dead").put("b")
+        await client.queue("shop/q").put("a")
         with warnings.catch_warnings(record=True, action="error") as seen:
             assert await client.queue("shop/q").get() == b"a"
         assert [each.filename for each in seen] == [__file__]
@@ -261,16 +232,15 @@ def test_a_barrier_key_written_by_hand_blocks_and_is_released_without_a_warning(
         assert not world.store.keys(b"")
 
 
-def test_queue_get_takes_an_item_claimed_by_a_worker_without_a_warning(world):
+def test_queue_get_skips_an_item_that_a_worker_has_claimed(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
-        await queue.put_many(["deleted", "a", "b"])
-        async with (claim := queue.claim()):
-            await client.delete(claim.key)
-        for _ in range(2):
-            async with queue.claim() as job:
-                assert await queue.get() == job
+        await queue.put_many(["a", "b"])
+        async with queue.claim():
+            assert await queue.get() == b"b"
+            with pytest.raises(errors.QueueEmpty):
+                await queue.get(blocking=False)
 
 
 def test_deleting_a_claimed_queue_item_through_another_client_causes_no_error(world):
@@ -315,19 +285,6 @@ def test_committing_one_queue_put_operation_in_several_transactions_enqueues_onl
         for _ in range(2):
             await client.txn().then(nested(client.txn().then(job))).commit()
         assert world.store.keys(b"q/") == [job.key]
-
-
-@pytest.mark.parametrize("call", ["get", "claim", "counts"])
-def test_opening_a_namespaced_queue_by_its_full_name_warns_to_use_the_same_namespace(world, call):
-    @running(world)
-    async def _(client):
-        async with world.client(2) as tenant:
-            await tenant.namespace("/shop/").queue("q").put_many(["a", "b"], delay=600)
-        queue = client.queue("/shop/q")
-        await queue.put("a plain put needs no claims")
-        with one_warning("same namespace", at=call):
-            for _ in range(2):
-                await (queue.counts() if call == "counts" else take(queue, call))
 
 
 def test_one_client_can_get_from_a_queue_by_its_full_and_its_namespaced_name(world):
@@ -399,7 +356,7 @@ def test_a_lost_queue_claim_warns_at_the_line_of_its_with_statement(world):
 
 
 def test_a_retried_queue_get_returns_its_item_although_a_lock_took_the_queues_name_meanwhile():
-    world = at_level(5)
+    world = at_level(6)
 
     @running(world)
     async def _(client):

@@ -61,12 +61,12 @@ def test_queue_simulation_counts_a_possibly_cancelled_item_as_waiting_if_the_quo
 
 
 @pytest.mark.parametrize(("level", "may_pass"), [(Level.V0_7 - 1, True), (Level.V0_7, False)])
-def test_queue_simulation_lets_only_old_servers_skip_an_item_whose_delay_key_has_no_lease(
+def test_queue_simulation_lets_only_old_servers_skip_an_item_whose_claim_has_no_lease(
     level, may_pass
 ):
     scenario = calm_run("queue get", level=level).scenario
     record_put(scenario, b"q/1", b"item 1")
-    record_put(scenario, b"__delays/q/1")
+    record_put(scenario, b"__claims/q/1")
     second = record_put(scenario, b"q/2", b"item 2")
     with nullcontext() if may_pass else pytest.raises(Violation, match="before"):
         scenario.check_order(Mock(), second, second.mod_revision, second.mod_revision + 1)
@@ -81,18 +81,6 @@ def test_queue_simulation_accepts_early_delivery_of_an_item_only_if_its_delay_ke
         scenario.delivered(actor, b"item")
     scenario.edited.add(scenario.hiding + b"1")
     assert scenario.delivered(actor, b"item").workers == [actor]
-
-
-def test_a_priority_queue_key_from_a_simulated_old_client_is_classified_as_user_named():
-    run = calm_run("priority claim")
-
-    @running(run.world)
-    async def _(client):
-        actor = Mock(client=run.view_of(client), do=lambda call: call())
-        await actor.client.priority_queue("q").put("ours", 0)
-        await run.scenario._put_as_before(actor, b"theirs", 0)
-
-    assert [run.scenario.is_named(kv.key) for kv in run.scenario.waiting()] == [False, True]
 
 
 async def test_queue_simulation_records_timeouts_of_a_reused_claim_object_by_its_first_time_limit():

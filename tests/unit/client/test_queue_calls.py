@@ -16,7 +16,7 @@ from tests.unit.client.virtual_runs import at_level, running, take, work
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(params=["etcd", 5])
+@pytest.fixture(params=["etcd", 6])
 def world(request):
     return at_level(request.param)
 
@@ -50,7 +50,7 @@ def test_items_of_equal_priority_stay_in_fifo_order_despite_clock_jumps(world):
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_a_worker_overwriting_its_claimed_item_causes_no_extra_delivery_or_attempt_reset(
+def test_a_worker_saving_progress_in_its_item_causes_no_extra_delivery_or_attempt_reset(
     world, make, fails
 ):
     @running(world)
@@ -62,7 +62,7 @@ def test_a_worker_overwriting_its_claimed_item_causes_no_extra_delivery_or_attem
             with suppress(QueueEmpty, ZeroDivisionError):
                 async with claim as item:
                     seen.append(item)
-                    await client.put(claim.key, str(claim.attempt))
+                    assert await claim.progress(str(claim.attempt))
                     _ = 1 / (not fails)
         assert seen == ([b"0", b"1", b"2"] if fails else [b"0"])
         assert [each.value for each in await client.range("", prefix=True)] == [b"3"] * fails
@@ -92,6 +92,7 @@ def test_an_items_attempt_number_stays_right_if_the_queues_give_back_counter_is_
         assert await work(queue) == (b"a", 3)
 
 
+@pytest.mark.filterwarnings("ignore:the queue .q. skips")
 @pytest.mark.parametrize("delayed", [0, 70])
 def test_an_idle_worker_deletes_the_attempt_counters_of_deleted_items(world, delayed):
     @running(world)
@@ -120,7 +121,7 @@ def test_the_retry_delay_of_a_deleted_item_does_not_delay_a_new_item_with_its_ke
         assert not world.store.keys(b"")
 
 
-def test_queue_get_reads_only_item_and_delay_keys_even_with_many_delayed_items(world):
+def test_queue_get_reads_only_item_and_claim_keys_even_with_many_delayed_items(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -129,7 +130,7 @@ def test_queue_get_reads_only_item_and_delay_keys_even_with_many_delayed_items(w
             world.store.reads.clear()
             with pytest.raises(QueueEmpty):
                 await take(queue, call, blocking=False)
-        assert {each.key for each in world.store.reads} == {b"q/", b"__delays/q/"}
+        assert {each.key for each in world.store.reads} == {b"q/", b"__claims/q/"}
 
 
 async def outage(world, seconds):
@@ -194,7 +195,7 @@ def test_double_barrier_enter_raises_lease_lost_if_its_key_is_deleted_while_it_w
 def test_a_timed_out_get_or_claim_raises_queue_empty_if_the_server_is_up_else_unavailable(
     call, server
 ):
-    world = at_level(5)
+    world = at_level(6)
 
     @running(world)
     async def _(client):
@@ -214,7 +215,7 @@ def test_a_timed_out_get_or_claim_raises_queue_empty_if_the_server_is_up_else_un
 
 @pytest.mark.parametrize("delay", [0, timedelta(seconds=5)])
 def test_put_many_keeps_the_order_across_transactions_and_lost_responses(make, delay):
-    world, values = at_level(5), [b"%d" % number for number in range(40)]
+    world, values = at_level(6), [b"%d" % number for number in range(40)]
 
     @running(world)
     async def _(client):
@@ -232,7 +233,7 @@ def test_put_many_keeps_the_order_across_transactions_and_lost_responses(make, d
 
 
 def test_put_many_that_fails_midway_lists_the_written_items_in_its_error(make):
-    world = at_level(5)
+    world = at_level(6)
 
     @running(world)
     async def _(client):
@@ -260,7 +261,7 @@ def test_an_enqueue_in_a_transaction_is_atomic_with_its_other_writes(world, make
 
 @pytest.mark.parametrize("delay", [-1, -0.001, timedelta(days=-1)], ids=str)
 def test_an_item_put_or_retried_with_a_negative_delay_is_available_at_once(make, delay):
-    @running(at_level(5))
+    @running(at_level(6))
     async def _(client):
         queue, rest = make(client)
         await queue.put("a", *rest, delay=delay)
@@ -268,7 +269,7 @@ def test_an_item_put_or_retried_with_a_negative_delay_is_available_at_once(make,
         assert await queue.counts() == (1, 0, 0, 0)
 
 
-@pytest.mark.parametrize(("between", "most_reads"), [(0, 5), (2, 5), (30, 210)])
+@pytest.mark.parametrize(("between", "most_reads"), [(0, 6), (2, 6), (30, 210)])
 def test_queue_counts_needs_few_reads_when_delayed_items_are_adjacent(world, between, most_reads):
     @running(world)
     async def _(client):
@@ -374,7 +375,7 @@ def test_an_error_in_the_retry_delay_callback_propagates_and_the_item_is_redeliv
     ],
 )
 def test_invalid_queue_calls_raise_and_write_nothing(make, call, text):
-    world = at_level(5)
+    world = at_level(6)
 
     @running(world)
     async def _(client):

@@ -15,7 +15,7 @@ from tests.unit.client.virtual_runs import at_level, fill, running, take, work
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(params=["etcd", 4, 5])
+@pytest.fixture(params=["etcd", 4, 6])
 def world(request):
     return at_level(request.param)
 
@@ -202,15 +202,6 @@ def test_concurrent_nonblocking_gets_or_claims_each_receive_a_different_item(wor
         assert sorted(taken) == [b"%02d" % number for number in range(12)]
 
 
-@pytest.mark.parametrize("call", ["get", "claim"])
-def test_a_queue_also_delivers_items_of_queues_whose_names_lie_under_its_prefix(world, call):
-    @running(world)
-    async def _(client):
-        await client.queue("jobs/high").put("later", delay=600)
-        await client.queue("jobs/high").put("now")
-        assert await take(client.queue("jobs"), call, blocking=False) == b"now"
-
-
 @pytest.mark.parametrize(
     ("call", "error"),
     [
@@ -223,7 +214,7 @@ def test_a_queue_also_delivers_items_of_queues_whose_names_lie_under_its_prefix(
     ],
 )
 def test_invalid_queue_arguments_raise_and_write_nothing(jobs, call, error):
-    world = at_level(5)
+    world = at_level(6)
 
     @running(world)
     async def _(client):
@@ -236,7 +227,7 @@ def test_invalid_queue_arguments_raise_and_write_nothing(jobs, call, error):
 @pytest.mark.parametrize("limit", [{"max_keys": 90}, {"max_bytes": 2500}], ids=str)
 def test_a_queue_at_a_full_quota_can_be_drained_although_each_job_fails_once(jobs, limit):
     """More items fail than there is room for counts of attempts."""
-    world = at_level(5)
+    world = at_level(6)
 
     @running(world)
     async def _(client):
@@ -255,7 +246,7 @@ def test_a_queue_at_a_full_quota_can_be_drained_although_each_job_fails_once(job
 
 
 def test_a_cancelled_get_requeues_its_item_even_if_the_quota_filled_meanwhile(jobs):
-    world = at_level(5)
+    world = at_level(6)
 
     @running(world)
     async def _(client):

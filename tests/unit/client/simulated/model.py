@@ -102,6 +102,8 @@ class Run:
             await auth.grant_role(name, name)
         keys = (self.namespace, b"app0") if self.namespace else ("a", "{")
         await auth.grant_permission("app", "readwrite", *keys)
+        for kind in (b"__claims/", b"__delays/", b"__failed/") if self.namespace else ():
+            await auth.grant_permission("app", "readwrite", kind + keys[0], kind + keys[1])
         await auth.enable()
 
     async def _run(self):

@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 from sortedcontainers import SortedList
 
+from pykvd.common.status import HOLDER_IN_QUEUE
 from pykvd.common.steps import finish
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
@@ -113,6 +114,37 @@ def test_a_job_queue_is_rescanned_after_other_queues_or_many_writes_evict_its_ca
     for _ in range(400 if limit == "changes" else 0):
         machine.put(b"q/99")
     assert picked(machine, order)[1] == 10
+
+
+@pytest.mark.parametrize("order", ORDERS)
+@pytest.mark.parametrize("backlog", [0, 40], ids=["scanned", "followed"])
+def test_from_level_6_a_pick_follows_claims_and_delays_in_every_namespace(machine, order, backlog):
+    take = rpc.TxnRequest(success=[delete_op(b"a/q/")])
+    machine.grant(7)
+    for key in (b"a/q/0/" + b"1" * 34, b"a/q/1", b"a/q/2"):
+        machine.put(key)
+    for number in range(backlog):
+        machine.put(b"a/q/9/%034d" % number)
+    rise(machine, 5)
+    assert picked(machine, order, take)[0][0].startswith(b"a/q/0/")
+    rise(machine, 6)
+    for hiding in (b"__claims/a/q/1", b"a/__delays/q/1", b"a__claims//q/1"):
+        assert picked(machine, order, take)[0] == [b"a/q/1", b"a/q/2"]
+        machine.put(hiding, lease=7)
+        assert picked(machine, order, take)[0] == [b"a/q/2"]
+        machine.put(hiding)
+
+
+def test_from_level_6_a_pick_refuses_a_locks_key_when_it_is_applied(machine):
+    take = rpc.TxnRequest(success=[delete_op(b"q/")])
+    rise(machine, 6)
+    machine.grant(7)
+    machine.put(b"q/ready", b"a job", lease=7)
+    machine.put(b"q/7", lease=7)
+    send(machine, take, 1, pick=WriteRequest.BY_MOD_REVISION)
+    refusal = send(machine, take, 2, pick=WriteRequest.BY_MOD_REVISION)
+    assert HOLDER_IN_QUEUE in str(refusal)
+    assert list(machine.applier.store.index.live) == [b"q/7"]
 
 
 def test_a_claim_on_an_empty_job_queue_writes_nothing_and_leaves_no_lease(machine):

@@ -5,6 +5,7 @@ from tests.unit.client.simulated.recipes import (
     claims,
     following,
     locks,
+    neighbours,
     queues,
     standing,
     writes,
@@ -29,4 +30,5 @@ SCENARIOS = {
     "undo": writes.Undoing,
     "semaphore": locks.Limiting,
     "rewritten job": writes.Rewriting,
+    "neighbours": neighbours.Neighbouring,
 }

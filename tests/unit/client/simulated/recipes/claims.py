@@ -3,11 +3,9 @@
 from contextlib import suppress
 from functools import partial
 
-from pykvd.client import errors, nested, put, version
-from pykvd.client import value as value_of
-from pykvd.client.txn import Draft
+from pykvd.client import errors, put, version
 from tests.unit.client.simulated.actors import GaveUp
-from tests.unit.client.simulated.plan import BLOCKS, TENANTS
+from tests.unit.client.simulated.plan import BLOCKS
 from tests.unit.client.simulated.recipes.queues import Queueing
 from tests.unit.client.simulated.recipes.scenario import require
 
@@ -18,7 +16,6 @@ class WorkFailed(Exception):
 
 class Claiming(Queueing):
     ways = BLOCKS
-    hidden_by = b"__claims/"
     needs_namespace = True
 
     def __init__(self, run):
@@ -31,28 +28,11 @@ class Claiming(Queueing):
         if any("quota" in each for each in self.plan.faults):
             self.ttl = min(self.ttl, 6)  # it delays an item that cannot be set aside
         self._has_room = False
-        self.with_progress = set()
-        """The keys that jobs have written to."""
         self._told = []
         """The claims that workers were told of."""
         self._given_up = []
         """When each claim that was interrupted or ran out of time began, and when it ended."""
         self._lost_attempts = {}
-
-    async def prepare(self, actor):
-        if self.plan.user == TENANTS[1]:
-            await self._check_refusal(actor)
-        await super().prepare(actor)
-
-    async def _check_refusal(self, actor):
-        claim = getattr(actor.program.whole, self.method)(self.base + b"q").claim(timeout=5)
-        text = ""
-        try:
-            await actor.do(getattr(claim, "__aenter__", None) or claim.__enter__)
-        except errors.PermissionDenied as error:
-            text = str(error)
-            self.run.denials.pop()
-        require("__claims/app/q/" in text and "namespace" in text, f"a tenant gets {text!r}")
 
     async def mend(self, operator):
         self._limited_from = min(self._limited_from, self.history.revision)
@@ -96,34 +76,10 @@ class Claiming(Queueing):
             job.check_end()
 
     def has_cause(self, warning):
-        if "same namespace" in warning:  # `_check_refusal` uses the full name
-            return self.plan.user == TENANTS[1]
         if "times, and will" in warning:
             items = [kv for value in self.items for kv in self.puts_of(value)]
             return any(len(self.claims_of(kv)) >= 10 for kv in items)
-        if "taken for progress" in warning:
-            return any(map(self.is_rewritten_twice, self._items_in(warning)))
-        if "is discarded" in warning:
-            return any(
-                key in self.with_progress and self.is_named(key) for key in self._items_in(warning)
-            )
-        if "may have overwritten" in warning:
-            return "compaction" in self.plan.faults and (self.edited or self.plan.has_outages)
         return False
-
-    def _items_in(self, warning):
-        keys = {kv.key for value in self.items for kv in self.puts_of(value)}
-        return [key for key in keys if repr(key.removeprefix(self.base).decode()) in warning]
-
-    def is_named(self, key):
-        """Whether `_put_as_before` has chosen the key: a priority and a number, without an ID."""
-        return key.removeprefix(self.prefix).count(b"/") == 1
-
-    def is_rewritten_twice(self, key):
-        """Whether the operator has put a key of the queue's making during two of its claims."""
-        hiding, revisions = self.hiding + key.removeprefix(self.prefix), self.rewrites[key]
-        claims = {kv.lease for at in revisions if at for kv in self.history.at(at, hiding)}
-        return len(claims) + revisions.count(None) > 1 and not self.is_named(key)
 
     def is_disturbed(self, actor):
         interrupts = self.plan.way != "with" or "interrupts" in self.plan.faults
@@ -250,8 +206,12 @@ class _Job:
         scenario.check_attempt(self.attempt, self._attempts, self._kv)
         await actor.sleep(self._rng.uniform(0, self._rng.choice([0.05, 0.5, 0.5, 4])))
         with suppress(errors.Unavailable, errors.NoSpace):
-            done = await actor.do(self._fenced().commit)
+            done = await actor.do(actor.client.txn().when(self._claim.held()).commit)
             require(bool(done) != self.is_lost(done.revision), f"held() of {actor.name} is wrong")
+            if self._rng.random() < 0.2:
+                is_saved = await actor.do(partial(self._claim.progress, self._kv.value))
+                has_cause = is_saved or self.is_lost() or scenario.is_edited(self._kv)
+                require(has_cause, f"the progress of {actor.name} is refused")
         self.was_lost, self.ended = self.is_lost(), self._run.now
         match self._rng.choice(["finishes"] * 6 + ["fails"] * 3 + ["gives back"]):
             case "fails":
@@ -264,16 +224,6 @@ class _Job:
                 await actor.do(self._claim.give_back)
             case _:
                 self.item.is_done = True
-
-    def _fenced(self):
-        """A transaction under `held()`, in which some jobs note their progress in their item."""
-        txn, key = self._actor.client.txn().when(self._claim.held()), self._claim.key
-        if self._rng.random() < 0.2:
-            self._scenario.with_progress.add(self._kv.key)
-            txn.then(
-                nested(Draft().when(value_of(key) == self._kv.value).then(put(key, self._kv.value)))
-            )
-        return txn
 
     def _has_claim(self, revision):
         claims = self._history.at(revision or self._history.revision, self._mine.key)
@@ -304,9 +254,7 @@ class _Job:
         if any(self._mine.mod_revision < each < ended for each in rewrites if each):
             is_deleted = self._history.end_of(self._kv) == ended
             require(
-                not is_deleted
-                or self._scenario.may_be_removed(self._kv)
-                or self._scenario.is_rewritten_twice(self._kv.key),
+                not is_deleted or self._scenario.may_be_removed(self._kv),
                 f"{value} is put again, and deleted undelivered",
             )
         elif None not in rewrites:

@@ -53,7 +53,7 @@ class Queueing(Scenario):
 
     method = "queue"
     frees_room = True
-    hidden_by = b"__delays/"
+    hidden_by = b"__claims/"
     old_producers = 0.4
     """The share of priority queues whose producers reuse keys."""
 
@@ -252,6 +252,9 @@ class Queueing(Scenario):
         for revision in range(min(since, taken - 1), taken):
             hiding = filter(self.hides, self.history.at(revision, self.hiding))
             hidden = {each.key[len(self.hiding) :] for each in hiding}
+            if self.plan.level >= Level.V0_15:  # an operator may have deleted a delay's claim
+                delays = self.history.at(revision, self.base + b"__delays/q/")
+                hidden |= {each.key[len(self.hiding) :] for each in delays if each.lease}
             free = {
                 (each.value, each.mod_revision)
                 for each in self.history.at(revision, self.prefix)

@@ -113,7 +113,7 @@ class Batching(Writing):
 
 
 class Rewriting(Writing):
-    """A write to a claimed item is delivered, or is progress, with exactly the manual's warnings.
+    """A write to a claimed item is a new job, is progress, or is refused, as the manual says.
 
     Each round has a queue with one item, which two clients take turns to claim and to write.
     """
@@ -126,8 +126,6 @@ class Rewriting(Writing):
     def __init__(self, run):
         super().__init__(run)
         self._second_clients = {}
-        self._causes = {}
-        """By an item's quoted key, a phrase of each warning that its claims may have given."""
 
     async def prepare(self, actor):
         program, world = actor.program, self.run.world
@@ -138,50 +136,71 @@ class Rewriting(Writing):
     async def round(self, actor):
         clients = actor.client, self.run.view_of(self._second_clients[actor.program])
         mode = self.rng.choice(["auto", "auto", "auto", "deliver", "progress"])
-        item = _Item(self.new_value(), mode, is_named=self.rng.random() < 0.5)
-        if item.is_named:
+        item = _Item(self.new_value(), mode)
+        if self.rng.random() < 0.5:
             await actor.do(partial(actor.client.put, item.key, item.value))
         else:
             item.key = await actor.do(partial(self.make(actor, item.queue).put, item.value))
-        self._causes[name := repr(item.key.decode())] = item.warnings
         while item.value:
             began = self.run.now
             await self._claim(actor, item, *self.rng.sample(clients, 2))
             # A block that fails hides the errors of its end.
             is_unknown = item.has_failed and self.run.troubled(actor, began)
-            is_compacted = item.is_hidden and any(at >= began for at, _ in self.run.compactions)
-            if self.skips(
-                "rewrites", excused=is_unknown or is_compacted or self.run.storm.was_full
-            ):
+            if self.skips("rewrites", excused=is_unknown or self.run.storm.was_full):
                 return
             stored = [kv.value for kv in self.history.now(self.base + item.key)] or [None]
-            require(stored == [item.value], f"{name} has {stored} instead of {item.value}")
-            given = str([each.message for each in self.run.warnings if name in str(each.message)])
-            require(all(each in given for each in item.warnings), f"{name} lacks {item.warnings}")
+            require(stored == [item.value], f"{item.key} has {stored} instead of {item.value}")
+        failed = self.history.now(self.base + b"__failed/" + item.key)
+        require([kv.value for kv in failed] == item.aside, f"{item.key} is set aside wrongly")
 
     async def _claim(self, actor, item, worker, other):
         async def job(value):
             require(value == item.value, f"{actor.name} gets {value} instead of {item.value}")
-            writers = self.rng.choices([worker, other], k=self.rng.choice([0, 1, 1, 2, 3]))
-            writes, fails = [], self.rng.random() < 0.3
-            try:
-                for writer in writers:
-                    writes.append((writer is worker, self.new_value()))
-                    await actor.do(partial(writer.put, item.key, writes[-1][1]))
-            finally:
-                item.end_claim(writes, fails=fails)
-            if fails:
+            item.begin_claim(fails=self.rng.random() < 0.3)
+            writers = [None, None, worker, other, other]
+            for writer in self.rng.choices(writers, k=self.rng.choice([0, 1, 1, 2, 3])):
+                if writer is None:
+                    await self._save_progress(actor, item, claim)
+                else:
+                    await self._put(actor, item, writer, is_own=writer is worker)
+            if item.has_failed:
                 raise WorkFailed
 
         options = {"ttl": self.ttl, "on_lost": "raise", "on_rewrite": item.mode}
-        with suppress(WorkFailed):
-            await actor.within(worker.queue(item.queue).claim(timeout=20, **options), job)
+        claim = worker.queue(item.queue).claim(timeout=20, **options)
+        has_raised = False
+        try:
+            await actor.within(claim, job)
+        except WorkFailed:
+            pass
+        except RuntimeError:
+            has_raised = True
+        item.end_claim()
+        is_due = bool(item.aside) and not item.has_failed
+        if not self.run.storm.was_full:
+            require(has_raised == is_due, f"the block of {item.key} raises: {has_raised}")
+
+    async def _save_progress(self, actor, item, claim):
+        if await actor.do(partial(claim.progress, value := self.new_value())):
+            require(not item.has_new_job, f"progress has overwritten a new job in {item.key}")
+            item.value = value
+        else:
+            require(item.has_new_job or self.has_losses, f"progress in {item.key} is refused")
+
+    async def _put(self, actor, item, writer, *, is_own):
+        try:
+            await actor.do(partial(writer.put, item.key, value := self.new_value()))
+        except RuntimeError:
+            require(is_own and item.mode == "auto", f"a put of {item.key} is refused")
+            self.told([value], written=False)
+            item.has_own_put = True
+        else:
+            require(not is_own or item.mode != "auto", f"the job of {item.key} repeats itself")
+            item.value = value
+            item.has_new_job = item.mode != "progress"
 
     def has_cause(self, warning):
-        if "may have overwritten" in warning:
-            return "compaction" in self.plan.faults
-        causes = [each for name, texts in self._causes.items() if name in warning for each in texts]
-        return any(each in warning for each in causes)
+        return "times, and will" in warning
 
     async def conclude(self):
         for program, client in self._second_clients.items():
@@ -189,29 +208,25 @@ class Rewriting(Writing):
 
 
 class _Item:
-    """What the manual says of an item after each claim; `value` is None once it is finished."""
+    """What the manual says of an item after each claim; `value` is None once it has left."""
 
-    def __init__(self, value, mode, *, is_named):
-        self.value, self.mode, self.is_named = value, mode, is_named
+    def __init__(self, value, mode):
+        self.value, self.mode = value, mode
         self.queue, self.key = b"q" + value, b"q%b/doc" % value
-        self.repeats, self.warnings = 0, set()
+        self.aside = []
+        """Its value, once it is set aside."""
+        self._repeats = 0
 
-    def end_claim(self, writes, *, fails):
-        """`writes`: whether the claiming client has made each, and its value."""
-        values = [value for _, value in writes]
-        others = [value for is_own, value in writes if not is_own]
-        jobs = {"deliver": values, "progress": [], "auto": others}[self.mode]
-        self.has_failed, self.is_hidden = fails, bool(jobs) and jobs[-1] != values[-1]
-        if self.mode == "auto" and jobs:
-            self.repeats += 1
-            if self.repeats > 1 and not self.is_named:
-                jobs = []
-                self.warnings.add("taken for progress")
-            elif self.repeats >= 10:
-                self.warnings.add("again and again")
-        self.value = jobs[-1] if jobs else [self.value, *values][-1] if fails else None
-        if self.mode == "auto" and self.is_named and values and self.value != values[-1]:
-            self.warnings.add("discarded")
+    def begin_claim(self, *, fails):
+        self.has_failed = fails
+        self.has_new_job = self.has_own_put = False
+
+    def end_claim(self):
+        self._repeats = self._repeats + 1 if self.has_new_job and self.mode == "auto" else 0
+        if self._repeats == 10 or (self.has_own_put and not self.has_new_job):
+            self.aside = [self.value]
+        if self.aside or not (self.has_new_job or self.has_failed):
+            self.value = None
 
 
 class Undoing(Writing):
