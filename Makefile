@@ -36,8 +36,8 @@ BUILD ?= pure
 COMPILED_LONG := $(if $(filter compiled,$(BUILD)),$(COMPILED_PYTEST))
 LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --timeout 1800
 
-.PHONY: help run cluster test integration interop long lint format check generate protos twins conformance bench crash sim sim-many fuzz soak audit \
-	recipes recipes-many links hosts full-size release-check lowest unpinned dist compiled docs clean
+.PHONY: help run cluster test integration costly interop long lint format check generate protos twins conformance bench crash sim sim-many fuzz soak audit \
+	recipes recipes-many links hosts full-size release-check lowest unpinned dist compiled compiled-core docs clean
 .PHONY: windows arm64 mutants
 
 help:
@@ -48,8 +48,9 @@ help:
 	@echo "make generate     rewrite all generated code and reference pages"
 	@echo
 	@echo "make cluster      three members on this machine, data in ./cluster.etcd"
-	@echo "make integration  the tests that make test leaves out, except the long ones"
-	@echo "make interop      of those, the ones with etcd, its clients, a browser or an object store"
+	@echo "make integration  the tests that make test leaves out, except the costly and long ones"
+	@echo "make costly       the tests that CI leaves to the release check, except the long ones"
+	@echo "make interop      the tests with etcd, its clients, a browser or an object store"
 	@echo "make long         the long tests, with new random runs of the models and simulations;"
 	@echo "                  PART=3/12 runs a part, and a stopped run goes on where it was"
 	@echo "make hosts        the image, and the manual on containers with systemd or a kubelet (needs root)"
@@ -76,6 +77,7 @@ help:
 	@echo "make unpinned     the quick tests with the newest packages that it allows"
 	@echo "make dist         build the wheels and the source package, and try them"
 	@echo "make compiled     build the wheel with compiled modules, and run the tests on it"
+	@echo "make compiled-core  of those, the quick tests of the subjects that are compiled"
 	@echo "make build/compiled  only build it; make run then takes it"
 	@echo "make docs         build the pages of docs/ in ./site"
 	@echo "make clean        remove what the above made, except data directories"
@@ -108,16 +110,18 @@ cluster: $(VENV)/.run
 	@exec $(BIN)/python -m pykvd.embedded --log-level warn $(FLAGS)
 
 # Without compiled modules every process that a test starts would compile pykvd anew.
-test integration interop long links full-size release-check unpinned dist compiled bench windows arm64: export PYTHONDONTWRITEBYTECODE =
+test integration costly interop long links full-size release-check unpinned dist compiled bench windows arm64: export PYTHONDONTWRITEBYTECODE =
 
 # Without a path or -m, pytest runs the quick tests (tests/harness/plain_run.py).
 test: $(VENV)/.test
-	$(BIN)/python -m pytest -n 3 $(BY_FILE)
+	$(BIN)/python -m pytest -n 3 $(BY_FILE) $(FLAGS)
 
-# The slow unit tests run first and alone, so that they take no CPU from tests that wait for elections.
 integration: $(VENV)/.dev
-	$(BIN)/python -m pytest -n 3 $(BY_FILE) -m "not long and not quick" tests/unit
-	$(BIN)/python -m pytest $(WORKERS) -m "not long and not quick" --ignore tests/unit
+	$(BIN)/python -m pytest $(WORKERS) -m "not (long or quick or costly)" tests $(FLAGS)
+
+# Status 5 says that TESTS has no such test.
+costly: $(VENV)/.dev
+	$(BIN)/python -m pytest $(WORKERS) -m "costly and not long" $(TESTS) $(FLAGS) || [ $$? = 5 ]
 
 interop: $(VENV)/.dev
 	$(BIN)/python -m pytest $(WORKERS) -m "not long and interop"
@@ -234,6 +238,12 @@ build/compiled: $(SOURCES) | $(VENV)/.python
 compiled: build/compiled $(VENV)/.dev
 	$(COMPILED_PYTEST) $(WORKERS) -m "not long" $(TESTS) $(FLAGS)
 	$(ON_COMPILED) $(BIN)/python -m tests.integration.crash --rounds $(ROUNDS)
+
+# The subjects that have compiled modules, without slow tests and etcd; the nightly run has all.
+compiled-core:
+	$(MAKE) compiled ROUNDS=2 FLAGS="-n 3 -m 'not (long or slow or interop or costly)'" \
+	  TESTS="$(addprefix tests/unit/,api cluster common net raft store) tests/conformance \
+	  tests/simulation/test_simulation.py tests/integration/cluster/test_every_rpc.py"
 
 lowest: $(VENV)/.python
 	$(BIN)/python scripts/lowest.py

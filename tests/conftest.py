@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
 pytest_plugins = [
     "tests.harness.chosen_cases",
+    "tests.harness.cpu_budget",
     "tests.harness.isolation",
     "tests.harness.leaks",
     "tests.harness.plain_run",
@@ -41,8 +42,6 @@ settings.register_profile(
 )
 # `make test` draws the same examples at every run, `make long` more and new ones.
 settings.register_profile("busy", settings.get_profile("long"), derandomize=True, max_examples=50)
-# `make release-check` draws new examples, but no more than CI.
-settings.register_profile("release", settings.get_profile("busy"), derandomize=False)
 settings.load_profile("busy")
 
 stray.watch_this_process()

@@ -36,6 +36,8 @@ jobs:
       - &micromamba
         uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
+        env:
+          CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
 
   newest-python:
     if: &nightly github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
@@ -49,7 +51,7 @@ jobs:
       - *trust
       - *micromamba
       - run: .ci/programs
-      - run: make test integration
+      - run: make test integration costly
 
   long:
     if: *nightly
@@ -76,7 +78,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [compiled, unpinned, full-size, soak]
+        target: [costly, compiled, lowest, dist, audit, unpinned, full-size, soak]
     steps:
       - *checkout
       - *trust

@@ -1,7 +1,13 @@
-"""The marks `one_in_ci` and `in_ci`, which leave some cases of a slow test to `make long`."""
+"""What CI leaves out of slow tests.
+
+The marks `one_in_ci` and `in_ci` leave some cases to `make long`, and `tests/costly.txt` leaves
+whole tests to `make release-check`.
+"""
 
 from collections.abc import Generator
 from fnmatch import fnmatchcase
+from functools import cache
+from pathlib import Path
 
 import pytest
 
@@ -42,3 +48,21 @@ def _require_numbers(cases: list[pytest.Function]) -> None:
         if any(each != first and type(each) is not int for each in values):
             text = f"{cases[0].originalname}: `{name}` is no seed or size; choose cases with in_ci"
             pytest.fail(text, pytrace=False)
+
+
+@cache
+def costly_tests() -> frozenset[str]:
+    """The files and tests that `tests/costly.txt` names."""
+    lines = (Path(__file__).parents[1] / "costly.txt").read_text().splitlines()
+    return frozenset(line for line in lines if line and not line.startswith("#"))
+
+
+# Last, because `tests/conftest.py` adds the marks that this reads.
+@pytest.hookimpl(trylast=True)
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark as `costly` the listed tests, and `interop` except the comparisons with etcd's API."""
+    test = item.nodeid.partition("[")[0]
+    is_listed = not costly_tests().isdisjoint((test, test.partition("::")[0]))
+    is_interop = item.get_closest_marker("interop") and not test.startswith("tests/conformance/")
+    if (is_listed or is_interop) and not item.get_closest_marker("quick"):
+        item.add_marker(pytest.mark.costly)

@@ -18,11 +18,10 @@ SEED_VARIABLE = "PYKVD_TEST_SEED"
 
 
 def model_settings(*, max_examples: int, **more: Any) -> settings:
-    """Fewer and the same examples at every run; new ones in the profiles long and release."""
+    """Fewer and the same examples at every run; more and new ones in the profile long."""
     if settings.get_current_profile_name() == "long":
         return settings(max_examples=max_examples * LONG_FACTOR, **more)
-    is_fixed = settings.get_current_profile_name() != "release"
-    return settings(max_examples=max_examples // SHORT_DIVISOR, derandomize=is_fixed, **more)
+    return settings(max_examples=max_examples // SHORT_DIVISOR, derandomize=True, **more)
 
 
 def seeds(count: int, *, short: int) -> list[object]:

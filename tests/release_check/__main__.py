@@ -3,11 +3,10 @@
     python -m tests.release_check                  # all steps
     python -m tests.release_check simulations      # some of them
 
-A run that was stopped or has failed goes on where it was, unless a file of the project has changed.
+Seeds are fixed. A case that has passed is kept until the source, the harness or its folder changes.
 """
 
 import os
-import shutil
 import subprocess
 import sys
 import time
@@ -15,9 +14,19 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.harness.long import ROOT, fingerprint
+from tests.harness.long import ROOT
+from tests.harness.models import SEED_VARIABLE
+from tests.release_check.fingerprints import of_folder
 from tests.release_check.plugin import read_record
 
+SEED = "1"
+#: The own folder of the steps that are kept as a whole. The others keep single cases, except
+#: `audit`, whose result depends on the day.
+FOLDERS = {
+    "compiled": "tests/conformance",
+    "packages": "tests/integration/packaging",
+    "links": "tests/links",
+}
 SLOWEST_FILES = 20
 VIRTUAL_TIME = ("tests/simulation", "tests/unit")
 CASE_TIMEOUT_S = 1800
@@ -26,32 +35,43 @@ SIMULATION_TIMEOUT_S = CASE_TIMEOUT_S + 3600
 
 
 def steps_of(folder: Path) -> dict[str, list[str]]:
-    """The command of each step; the long tests record their cases in `folder`."""
+    """The command of each step; the tests record their cases in `folder`."""
 
-    def long_tests(name: str, workers: int, *choice: str) -> list[str]:
+    def tests(name: str, workers: int, marks: str, *choice: str) -> list[str]:
         timeout_s = SIMULATION_TIMEOUT_S if name == "simulations" else CASE_TIMEOUT_S
+        # The tests of a file may share servers, which only the long ones can afford to start anew.
+        dealing = "loadfile" if name == "costly" else "worksteal"
         return [
             *(sys.executable, "-m", "pytest", "-p", "tests.release_check.plugin"),
-            *(f"--record={folder / name}.cases", "--hypothesis-profile=release"),
-            *(f"--timeout={timeout_s}", f"-n{workers}", "--dist=worksteal", *choice),
+            *(f"--record={folder / name}.cases", f"--timeout={timeout_s}", f"-n{workers}"),
+            *(f"--dist={dealing}", "--no-loadscope-reorder", "-m", marks, *choice),
         ]
 
-    others = [f"--ignore={path}" for path in VIRTUAL_TIME]
+    others = ["tests", *(f"--ignore={path}" for path in VIRTUAL_TIME)]
     return {
         # Simulations take the CPU that other steps leave idle; virtual time makes that safe.
-        "simulations": ["nice", "-n", "19", *long_tests("simulations", 2, *VIRTUAL_TIME)],
-        "processes": long_tests("processes", 8, "-m", "not needs_cpu", "tests", *others),
-        "demanding": long_tests("demanding", 2, "-m", "needs_cpu", "tests", *others),
-        "unpinned": ["make", "unpinned"],
+        "simulations": [
+            "nice",
+            "-n",
+            "19",
+            *tests("simulations", 2, "long or costly", *VIRTUAL_TIME),
+        ],
+        "costly": tests("costly", 8, "costly and not long", *others),
+        "processes": tests("processes", 8, "long and not needs_cpu", *others),
+        "demanding": tests("demanding", 2, "long and needs_cpu", *others),
+        "compiled": ["make", "compiled-core"],
+        "packages": ["make", "lowest", "dist", "unpinned"],
+        "audit": ["make", "audit"],
         # Last, because it needs an idle machine, and the simulations have usually ended by then.
-        "links": ["make", "links"],
+        "links": ["make", "links", f"FLAGS=--seed={SEED}"],
     }
 
 
 def run(name: str, command: list[str], folder: Path) -> bool:
-    """Run a step unless it has passed before; returns whether it has passed."""
+    """Run a step unless it has passed on today's files; returns whether it has passed."""
     passed = folder / f"{name}.passed"
-    if passed.exists():
+    fingerprint = of_folder(ROOT, Path(FOLDERS[name])) if name in FOLDERS else ""
+    if fingerprint and passed.exists() and passed.read_text() == fingerprint:
         print(f"{name}: has passed before", flush=True)
         return True
     log = folder / f"{name}.log"
@@ -61,38 +81,38 @@ def run(name: str, command: list[str], folder: Path) -> bool:
         with log.open("w") as output:
             status = subprocess.call(command, cwd=ROOT, stdout=output, stderr=subprocess.STDOUT)
     finally:
-        with (folder / f"{name}.seconds").open("a") as times:
-            print(time.monotonic() - began, file=times)
+        (folder / f"{name}.seconds").write_text(str(time.monotonic() - began))
     lines = log.read_text(errors="replace").splitlines()
     shown = lines[-60:] if status else [line for line in lines if " passed" in line]
     print(f"{name}: {'FAILED' if status else 'passed'}", *shown, sep="\n    ", flush=True)
     if not status:
-        passed.touch()
+        passed.write_text(fingerprint)
     return not status
 
 
 def print_times(folder: Path) -> None:
     files = Counter[str]()
     for record in folder.glob("*.cases"):
-        for case, seconds in read_record(record).items():
+        for case, seconds in read_record(record, ROOT).items():
             files[case.partition("::")[0]] += seconds
     print("\nThe slowest files, by the sum of their cases, which overlap:")
     for file, seconds in files.most_common(SLOWEST_FILES):
         print(f"{seconds:7.0f} s  {file}")
-    print("\nThe steps, with earlier attempts; the simulations run beside the others:")
+    print("\nThe last run of each step; the simulations run beside the others:")
     for times in sorted(folder.glob("*.seconds")):
-        print(f"{sum(map(float, times.read_text().split())):7.0f} s  {times.stem}")
+        print(f"{float(times.read_text()):7.0f} s  {times.stem}")
 
 
 def main(names: list[str]) -> int:
     began = time.monotonic()
-    folder = ROOT / ".pytest_cache" / "release-check" / fingerprint()
+    folder = ROOT / ".pytest_cache" / "release-check"
     steps = steps_of(folder)
     if unknown := set(names) - set(steps):
         sys.exit(f"no step {', '.join(sorted(unknown))}: there are {', '.join(steps)}")
     folder.mkdir(parents=True, exist_ok=True)
     # As in CI, a test that skips for a missing program or right has not run.
     os.environ.setdefault("PYKVD_TEST_SKIPS", str(ROOT / ".ci" / "expected-skips"))
+    os.environ[SEED_VARIABLE] = SEED
     chosen = {name: steps[name] for name in names or steps}
     with ThreadPoolExecutor(1) as beside, ThreadPoolExecutor(1) as in_turn:
         runs = [
@@ -106,7 +126,6 @@ def main(names: list[str]) -> int:
     print_times(folder)
     print(f"{time.monotonic() - began:7.0f} s  this run")
     if has_passed and len(chosen) == len(steps):
-        shutil.rmtree(folder)
         print("The release check has passed.")
     return 0 if has_passed else 1
 

@@ -1,15 +1,15 @@
 """The pytest plugin of `make release-check`: selects the cases, and records each one that passes.
 
-A recorded case does not run again. The record also shows where the time went.
+A recorded case does not run again until its fingerprint changes. The record also shows where the
+time went.
 """
 
 from collections import Counter
 from pathlib import Path
 
 import pytest
-from hypothesis import is_hypothesis_test
 
-from pykvd.common.version import VERSION
+from tests.release_check.fingerprints import of_folder
 from tests.release_check.selection import Case, choose
 
 
@@ -21,16 +21,25 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(ReleaseCheck(config))
 
 
-def read_record(file: Path) -> dict[str, float]:
-    """The seconds that each passed case took, by its ID."""
+def read_record(file: Path, root: Path) -> dict[str, float]:
+    """The seconds that each case took, by its ID, if it has passed on today's files."""
     lines = file.read_text().splitlines() if file.exists() else []
-    return {case: float(seconds) for seconds, _, case in (line.partition(" ") for line in lines)}
+    return {
+        case: float(seconds)
+        for seconds, fingerprint, case in (line.split(" ", 2) for line in lines)
+        if fingerprint == _fingerprint(root, case)
+    }
+
+
+def _fingerprint(root: Path, case: str) -> str:
+    return of_folder(root, Path(case.partition("::")[0]).parent)
 
 
 class ReleaseCheck:
     def __init__(self, config: pytest.Config) -> None:
         self._file = config.option.record
-        self._passed = read_record(self._file)
+        self._root = config.rootpath
+        self._passed = read_record(self._file, self._root)
         self._failed: set[str] = set()
         self._seconds = Counter[str]()
         self._is_worker = hasattr(config, "workerinput")
@@ -47,13 +56,17 @@ class ReleaseCheck:
         chosen = {item for name, cases in tests.items() for item in _chosen(name, cases)}
         items[:] = [item for item in items if item in chosen and item.nodeid not in self._passed]
 
+    def pytest_runtest_logstart(self, nodeid: str) -> None:
+        _fingerprint(self._root, nodeid)  # now, since the folder may be edited while the case runs
+
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         self._seconds[report.nodeid] += report.duration
         if report.failed:
             self._failed.add(report.nodeid)
         if report.when == "teardown" and report.nodeid not in self._failed and not self._is_worker:
             with self._file.open("a") as file:
-                print(f"{self._seconds[report.nodeid]:.2f} {report.nodeid}", file=file)
+                seconds = f"{self._seconds[report.nodeid]:.2f}"
+                print(seconds, _fingerprint(self._root, report.nodeid), report.nodeid, file=file)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         if session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and self._passed:
@@ -61,12 +74,12 @@ class ReleaseCheck:
 
 
 def _chosen(name: str, cases: list[pytest.Item]) -> list[pytest.Item]:
-    """A cover of a test's long cases; with Hypothesis also CI's cases, which get new examples."""
+    """A test's costly cases, and a cover of its long ones."""
     long = [case for case in cases if case.get_closest_marker("long")]
-    in_ci = [case for case in cases if not case.get_closest_marker("long")]
-    positions = choose([*map(_parameters, long)], [*map(_parameters, in_ci)], f"{VERSION} {name}")
-    models = [case for case in in_ci if is_hypothesis_test(getattr(case, "obj", None))]
-    return [*models, *(long[position] for position in positions)]
+    short = [case for case in cases if not case.get_closest_marker("long")]
+    positions = choose([*map(_parameters, long)], [*map(_parameters, short)], name)
+    costly = [case for case in short if case.get_closest_marker("costly")]
+    return [*costly, *(long[position] for position in positions)]
 
 
 def _parameters(case: pytest.Item) -> Case:

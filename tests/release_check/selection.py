@@ -2,7 +2,7 @@
 
 Each test that has long cases gets at least one, and each value of each parameter occurs at least
 once, here or in CI. Products of parameters are left to `make long`. Two kinds of parameter get only
-a share of their values; the share changes with the test and with the release.
+a share of their values; the share depends on the test's name alone.
 """
 
 import math

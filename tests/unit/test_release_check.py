@@ -16,12 +16,11 @@ from tests.release_check.selection import choose
 ROOT = Path(__file__).parents[2]
 TESTS = """
 import os, pytest
-from hypothesis import given, strategies as st
 
 def test_short(): pass
 
-@given(st.none())
-def test_model(nothing): pass
+@pytest.mark.costly
+def test_costly(): pass
 
 @pytest.mark.long
 def test_plain(): pass
@@ -75,7 +74,7 @@ def test_each_test_gets_one_intermediary_and_they_rotate():
 
 
 @pytest.mark.slow
-def test_a_second_run_has_only_the_cases_that_have_not_passed(tmp_path):
+def test_a_passed_case_is_kept_until_the_source_or_its_own_folder_changes(tmp_path):
     def run():
         plugin = ["-p", "tests.release_check.plugin", f"--record={tmp_path}/record"]
         done = subprocess.run(
@@ -86,35 +85,40 @@ def test_a_second_run_has_only_the_cases_that_have_not_passed(tmp_path):
             text=True,
             check=False,
         )
-        lines = [line for line in done.stdout.splitlines() if line.startswith("test_some.py::")]
+        lines = [line for line in done.stdout.splitlines() if line.startswith("own/test_some.py::")]
         return done.returncode, sorted(line.split("::")[1].split()[0][:16] for line in lines)
 
-    (tmp_path / "test_some.py").write_text(TESTS)
+    everything = ["test_costly", "test_plain", "test_product[one", "test_product[two"]
+    for folder in ("own", "other", "pykvctl"):
+        (tmp_path / folder).mkdir()
+    (tmp_path / "own" / "test_some.py").write_text(TESTS)
     (tmp_path / "break-2").touch()
-    assert run() == (1, ["test_model", "test_plain", "test_product[one", "test_product[two"])
+    assert run() == (1, everything)
     (tmp_path / "break-2").unlink()
     assert run() == (0, ["test_product[two"])
-    assert run() == (0, [])
+    for folder, again in {"other": [], "own": everything, "pykvctl": everything}.items():
+        (tmp_path / folder / "changed.py").touch()
+        assert run() == (0, again)
 
 
 def test_a_second_run_repeats_only_the_steps_that_failed_and_each_prints_its_times(
     tmp_path, monkeypatch, capsys
 ):
     commands = {
-        "simulations": ["sh", "-c", "echo >> simulated"],
-        "released": ["test", "-e", "mended"],
+        "links": ["sh", "-c", "echo >> simulated"],
+        "packages": ["test", "-e", "mended"],
     }
     monkeypatch.setattr(steps, "ROOT", tmp_path)
-    monkeypatch.setattr(steps, "fingerprint", lambda: "same")
     monkeypatch.setattr(steps, "steps_of", lambda _: commands)
     monkeypatch.setenv("PYKVD_TEST_SKIPS", "")
+    monkeypatch.setenv("PYKVD_TEST_SEED", "")
 
     assert steps.main([]) == 1
-    assert "released: FAILED" in capsys.readouterr().out
+    assert "packages: FAILED" in capsys.readouterr().out
     (tmp_path / "mended").touch()
     assert steps.main([]) == 0
 
     assert (tmp_path / "simulated").read_text() == "\n"
     said = capsys.readouterr().out
-    assert " s  simulations\n" in said
+    assert " s  links\n" in said
     assert said.endswith("The release check has passed.\n")
