@@ -31,6 +31,7 @@ from pykvd.client.errors import (
     UserNotFound,
 )
 from pykvd.client.values import HashResult, Quota
+from pykvd.common.formats import BUMP_REVISION
 from pykvd.common.gotext.quoting import quote
 
 if TYPE_CHECKING:
@@ -114,6 +115,8 @@ class Replicator:
         newest = await revision_of(self._source)
         if at > newest:
             problem = f"the destination is at revision {at}, the source at {newest}"
+            if at - newest > BUMP_REVISION // 2:
+                problem += " (restore a copy with --bump-revision 0, or use --data-dir)"
         elif not (await compare_keys(self._source, self._copy, at))[0]:
             problem = f"source and destination differ at revision {at}"
         else:

@@ -467,7 +467,7 @@ def test_open_pages_show_the_restored_data_and_resume_live_updates_after_a_resto
     if cluster == "same_id":
         restore_directory(tabs.server)
     else:
-        restore_snapshot(tabs.server)
+        restore_snapshot(tabs.server, "--bump-revision=0")
     if revision == "higher":
         with out_of_sight(tabs.server) as client:
             for _ in range(10):

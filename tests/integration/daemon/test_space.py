@@ -126,6 +126,29 @@ db.wait_stopped()
     on_disk(path, "80m", code)
 
 
+def test_a_store_that_has_filled_its_disk_takes_writes_again_once_most_keys_are_deleted(path):
+    """The lasting keys are more than the disk has free, so only the preallocation can give room."""
+    code = """
+db = pykvd.open(path, timeout=60)
+with pytest.raises(NoSpace):
+    for number in range(1000):
+        db.put(f"{'lasting' if number < 12 else 'burst'}/{number}", bytes(1_000_000))
+        db.maintenance.hash()  # commits, so that the disk is used up, not only promised
+fill()
+db.delete("burst/", prefix=True)
+
+def is_writable():
+    with contextlib.suppress(NoSpace):
+        return db.put("more", bytes(1 << 20))
+
+wait_until(is_writable, "a write", 30, 0.05)
+assert [each.value for each in db.range("lasting/", prefix=True)] == [bytes(1_000_000)] * 12
+assert starts(path) == 1
+db.wait_stopped()
+"""
+    on_disk(path, "160m", code)
+
+
 @pytest.mark.long
 def test_history_does_not_fill_a_disk_that_is_smaller_than_the_quota(path):
     code = """

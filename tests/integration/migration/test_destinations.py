@@ -207,7 +207,7 @@ def test_a_restored_snapshot_of_a_migrated_cluster_is_accepted_as_destination(
         move.new.put("key", "1")
         ctl("snapshot", "save", tmp_path / "db", server=move.destination)
         third = Server(PYKVD, tmp_path)
-        ctl("snapshot", "restore", tmp_path / "db", f"--data-dir={third.data}")
+        ctl("snapshot", "restore", tmp_path / "db", f"--data-dir={third.data}", "--bump-revision=0")
         move.new.put("key", "2")
         try:
             third.start()

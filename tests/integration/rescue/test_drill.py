@@ -70,8 +70,7 @@ def remove(name):
 
 
 RESTORE = "snapshot restore {home}/backup.db {member}"
-BUMP = "--bump-revision 1000000000 --mark-compacted"
-REPLACE = f"{RESTORE} --data-dir {{data}} --replace {BUMP}"
+REPLACE = f"{RESTORE} --data-dir {{data}} --replace"
 RESTORE_BACKUP = "backup restore {archive} --revision {good} {member} --data-dir {data} --replace"
 INTO = "backup restore {archive} --into {endpoints} --prefix /shop/item/"
 REVERT = "revert /shop/item/ --rev {good}"
@@ -224,13 +223,13 @@ DRILL = {
     "restore to ~": Row(
         accident=[do.save_snapshot, do.delete_items],
         offline=True,
-        rescue=f"{RESTORE} --data-dir=~/n1/data --replace {BUMP}",
+        rescue=f"{RESTORE} --data-dir=~/n1/data --replace",
         aim=do.items_are_back_at_a_new_revision,
     ),
     "restore to a mistyped directory": Row(
         accident=[do.save_snapshot, do.delete_items],
         offline=True,
-        rescue=f"{RESTORE} --data-dir {{data}}x --replace {BUMP}",
+        rescue=f"{RESTORE} --data-dir {{data}}x --replace",
         warns="replaced nothing: {data}x held no member",
         second="set the old data aside",
         advice=[told("restore again into the directory that it uses", REPLACE)],
@@ -239,7 +238,7 @@ DRILL = {
     "restore without --replace": Row(
         accident=[do.save_snapshot, do.delete_items],
         offline=True,
-        rescue=f"{RESTORE} --data-dir {{data}} {BUMP}",
+        rescue=f"{RESTORE} --data-dir {{data}}",
         fails="not empty",
         advice=[told("--replace", REPLACE)],
         aim=do.items_are_back_at_a_new_revision,
@@ -247,10 +246,10 @@ DRILL = {
     "restore without raising the revision": Row(
         accident=[do.save_snapshot, do.delete_items],
         offline=True,
-        rescue=f"{RESTORE} --data-dir {{data}} --replace",
+        rescue=f"{RESTORE} --data-dir {{data}} --replace --bump-revision 0",
         warns="fencing tokens may repeat",
         second="set the old data aside",
-        advice=[told(BUMP, REPLACE)],
+        advice=[told("--bump-revision 1000000000", REPLACE)],
         aim=do.items_are_back_at_a_new_revision,
     ),
     "restore over a running member": Row(

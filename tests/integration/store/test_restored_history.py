@@ -1,11 +1,14 @@
 """A restore raises the revision and keeps the history: what clients see of skipped revisions."""
 
+import asyncio
 import json
 from contextlib import contextmanager
+from urllib.request import Request, urlopen
 
 import pytest
 
 import pykvd
+from pykvctl.tasks.clusters import oldest_revision
 from pykvd import backup
 from pykvd.backup import BUMP_REVISION, Target, restore_snapshot
 from pykvd.client import Client, Restore, errors, txn
@@ -134,6 +137,30 @@ def test_history_and_undo_cross_the_gap_behind_a_proxy(client, kind):
         assert told(behind, SAVED + 1) == GAP_END
         assert [each.revision for each in behind.history("app/", prefix=True)] == [4, SAVED]
         assert len(behind.undo("app/", prefix=True).changes) == 2
+
+
+def test_migrate_from_finds_a_compaction_that_lies_before_the_gap(client):
+    async def oldest():
+        async with pykvd.AsyncClient(client.endpoints, timeout=60) as source:
+            return await oldest_revision(source, 1, RESTORED + 1)
+
+    client.compact(3)
+    assert asyncio.run(oldest()) == 3
+
+
+def test_v2_watches_get_the_changes_before_and_after_a_restore(tmp_path):
+    def v2(client, method, path):
+        request = Request(f"http://{client.endpoints[0]}/v2/keys/{path}", method=method)
+        with urlopen(request, timeout=60) as response:
+            return json.load(response)["node"]["modifiedIndex"]
+
+    with serving(tmp_path / "old", enable_v2=True) as client:
+        saved = v2(client, "PUT", "k?value=saved")
+        client.maintenance.save_snapshot(tmp_path / "backup.db")
+    restore_snapshot(tmp_path / "backup.db", Target(data_dir=tmp_path / "new"))
+    with serving(tmp_path / "new", enable_v2=True) as client:
+        for index in (saved, v2(client, "PUT", "k?value=new")):
+            assert v2(client, "GET", f"k?wait=true&waitIndex={index}") == index
 
 
 def test_a_marker_that_a_client_has_written_skips_nothing(tmp_path):
