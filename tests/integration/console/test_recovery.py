@@ -476,3 +476,20 @@ def test_open_pages_show_the_restored_data_and_resume_live_updates_after_a_resto
     tabs.expect(saved, LIVE_VIEWS | OTHER_VIEWS)
     tabs.watch.get_by_text("The store was restored").wait_for()
     tabs.expect_to_follow()
+
+
+def test_a_keys_history_shows_a_restore_and_the_deleted_keys_lack_its_marker(browser, own_server):
+    with Client(own_server.endpoint) as client:
+        client.put_many({"key": "saved", "gone": ""})
+        saved = client.delete("gone").revision
+        client.maintenance.save_snapshot(own_server.home / "backup.db")
+    own_server.stop()
+    restore_snapshot(own_server)
+    own_server.start()
+    with console(browser, own_server.url) as tab:
+        page = tab.open("#/key/key?tab=history")
+        page.get_by_text(f"A backup of revision {saved} was restored").wait_for()
+        page.locator(".diff td.added:not(.number)", has_text="saved").wait_for()
+        page = tab.open("#/keys/?tab=deleted")
+        page.locator(".choices li", has_text="gone").wait_for()
+        assert page.locator(".choices li").count() == 1

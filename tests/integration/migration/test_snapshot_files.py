@@ -104,7 +104,7 @@ def test_compressed_snapshots_can_be_inspected_converted_and_restored(
     for command in (["status"], ["hashkv"], ["get", "--hex"]):
         assert ctl("snapshot", *command, "packed") == ctl("snapshot", *command, plain)
     ctl("snapshot", "convert", "packed", "converted")
-    ctl("snapshot", "restore", "packed", "--data-dir=new")
+    ctl("snapshot", "restore", "packed", "--data-dir=new", "--bump-revision=0")
     for file in ("converted", "new/member/snap/db"):
         assert ctl("hashkv", file) == ctl("hashkv", plain)
     assert sorted(os.listdir()) == ["converted", "new", "packed"]

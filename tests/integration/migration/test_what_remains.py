@@ -23,7 +23,10 @@ def copy_of(tmp_path):
 
     def start(source, *flags):
         ctl(source, f"snapshot save {tmp_path}/source.db")
-        ctl(source, f"snapshot restore {tmp_path}/source.db --data-dir={copy.data}")
+        ctl(
+            source,
+            f"snapshot restore {tmp_path}/source.db --data-dir={copy.data} --bump-revision=0",
+        )
         copy.flags = flags
         copy.start()
         return copy

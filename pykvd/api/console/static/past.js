@@ -11,7 +11,7 @@ import { pairDiff, views } from "./value.js";
 
 const PAGE = 50;
 
-/** Changes of a key before a revision, the newest first: `{changes, more, compacted}`. */
+/** Changes of a key before a revision, the newest first: `{changes, more, compacted, restores}`. */
 async function historyOf(key, before, signal) {
   try {
     const reply = await call("timeline/history", { key: toBase64(key), before_revision: before, limit: PAGE }, { signal });
@@ -20,7 +20,7 @@ async function historyOf(key, before, signal) {
       deleted: Boolean(change.deleted),
       time: change.time_ns ? Number(change.time_ns) / 1e6 : null,
     }));
-    return { changes, more: Boolean(reply.more), compacted: Number(reply.compact_revision) };
+    return { changes, more: Boolean(reply.more), compacted: Number(reply.compact_revision), restores: reply.restores };
   } catch (error) {
     if (!isLacking(error)) throw error;
     return walkBack(key, before, signal);
@@ -46,6 +46,10 @@ async function walkBack(key, before, signal) {
   return { changes, more: true, compacted: 0 };
 }
 
+/** The note that the whole store was restored from a backup. */
+const restoreNote = ({ backup_revision, revision }) =>
+  note(`A backup of revision ${backup_revision} was restored as revision ${revision}; any changes in between are lost.`);
+
 /** What a key was right after a change; null if that deleted it. */
 async function stateAfter(key, change, compacted) {
   if (!change || change.deleted) return null;
@@ -58,18 +62,20 @@ export function showHistory(root, key, { chosen, signal, choose }) {
   const list = h("ul", { role: "listbox", class: "timeline", "aria-label": "Changes", tabindex: 0 });
   const detail = h("div", { class: "detail" });
   const state = h("p", { class: "note", role: "status" });
+  const restored = h("div");
   const more = button("Older changes", () => read().catch(fail), { hidden: true });
   const newer = h("a", { href: addressOf(key, false, { tab: "history" }), hidden: true }, "Show the newer changes");
   const all = [];
   let compacted = -1;
   /** The key as it was when the history was read. */
   let newest = null;
-  replace(root, h("div", { class: "history" }, h("div", {}, newer, list, state, more), detail));
+  replace(root, h("div", { class: "history" }, h("div", {}, newer, list, state, more, restored), detail));
   const fail = (error) => signal.aborted || replace(detail, failure(error));
   const read = once(async () => add(await historyOf(key, all.at(-1).revision, signal)));
 
   function add(found) {
     compacted = found.compacted;
+    replace(restored, ...(found.restores ?? []).map(restoreNote));
     more.hidden = !found.more;
     list.append(...found.changes.map((change, at) => item(change, all.length + at)));
     all.push(...found.changes);

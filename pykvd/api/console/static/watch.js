@@ -2,7 +2,7 @@
 // continues if the store still has its history, and otherwise a row marks the gap.
 
 import { contact, isDenied, isOutOfRange, isSamePair, pair, range, session, streamWatch } from "./api.js";
-import { equal, prefixRange, show, toAddress, toBase64, typable } from "./bytes.js";
+import { equal, fromText, prefixRange, show, startsWith, toAddress, toBase64, typable } from "./bytes.js";
 import { button, failure, h, replace, table } from "./dom.js";
 import { count, counted, exact, time } from "./format.js";
 import { expectConfirmation, View } from "./freshness.js";
@@ -12,6 +12,8 @@ import { addressOf } from "./route.js";
 import { preview } from "./value.js";
 
 const ROWS = 300;
+/** The prefix of the key that a restore puts and deletes to raise the revision. */
+const RESTORE_MARKER = fromText("\0pykvd/restored/");
 
 /** A new log of the changes below `path`. `positions` has the revision from which each range continues, by its first key. */
 const newLog = (path) => ({ path, user: session.user, rows: h("tbody", {}), seen: 0, dropped: 0, gaps: new Set(), positions: new Map(), lastChange: null, replacements: 0 });
@@ -166,6 +168,7 @@ export function mount(root, route, { go }) {
       for (const event of message.events ?? []) {
         log.lastChange = { type: event.type ?? "PUT", kv: pair(event.kv), at: Date.now() };
         log.positions.set(keysByWatch.get(id), log.lastChange.kv.modified + 1);
+        if (startsWith(log.lastChange.kv.key, RESTORE_MARKER)) continue;
         log.seen += 1;
         add(log.lastChange);
       }

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pykvd.common.formats import BUMP_REVISION
 from pykvd.offline.directory import stopped_member
 from pykvd.offline.restore import Target, restore, snapshot_status
 from pykvd.offline.verify import verify
@@ -80,6 +81,6 @@ def test_a_snapshot_file_of_the_released_version_is_read_and_restored(tmp_path: 
     assert (status.revision, status.total_keys) == (REVISION - 1, 3)
     restore(file, Target(data_dir=tmp_path / "restored"))
     storage = opened(tmp_path / "restored", None)
-    assert storage.store.revision == REVISION - 1
+    assert storage.store.revision == REVISION - 1 + BUMP_REVISION
     check(storage.backend.environment, 0)
     closed(storage)
