@@ -82,11 +82,8 @@ def restore_after_an_empty_start(run: Shell) -> None:
     before = timelines()[-1]
 
     run(NO_RESTORE_AT_START)
-    run(f"{lose}; sudo systemctl start pykvd")
-    wait_until(lambda: len(set(timelines())) == 3, "a backup of the empty store", 120, pause=0.5)
-    assert f"--timeline {before} --replace" in refusal(run, VERIFY)
-    stop, restore, *_ = RESTORE.splitlines()
-    assert "--timeline" in refusal(run, f"{stop}; {restore}")
+    refusal(run, f"{lose}; sudo systemctl start pykvd")
+    assert timelines()[-1] == before
     chosen = RESTORE.replace("--latest", f"--latest --timeline {before}")
     assert run(chosen).endswith("greeting\nhello\n")
 
