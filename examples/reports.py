@@ -42,18 +42,12 @@ def work(api: str) -> None:
     while True:
         claim = jobs.claim(attempts=5, retry_delay=5, on_lost="ignore", on_rewrite="deliver")
         try:
-            with claim as name, db.semaphore("locks/slow-api", 2):
+            with claim as name, db.semaphore("locks/slow-api", 2, on_lost="warn"):
                 result = db.get(b"results/" + name)
                 if result and result.value == b"waiting":  # it may have been cancelled meanwhile
                     with urlopen(f"{api}/{name.decode()}", timeout=30) as answer:  # noqa: S310
                         db.compare_and_swap(result.key, result, answer.read())
-        except (
-            OSError,
-            HTTPException,
-            ValueError,
-            errors.RequestTooLarge,
-            errors.LeaseLost,
-        ) as error:
+        except (OSError, HTTPException, ValueError, errors.RequestTooLarge) as error:
             print(f"an attempt has failed: {error!r}", flush=True)
 
 

@@ -63,8 +63,8 @@ class BaseAcquisition(OwningProcess, Generic[R]):
         self.owner = weakref.ref(self.caller())
         self.delegated = self.is_delegated()
         self.abandoned = self.in_block = self.waiting = False
-        self.tenure: tenures.Tenure
-        """Stands for this acquisition in the contexts that inherit it."""
+        self.has_won = False
+        """Whether this acquisition has ever held."""
         self.ends_block = False
         """Set when the `with` block ends, so that the release checks for a loss."""
         self.was_lost = False
@@ -149,9 +149,9 @@ class Acquisitions(Generic[U]):
 
     def hand_down(self, use: U) -> None:
         """Let the caller, and the tasks that it starts from now on, inherit an acquisition."""
-        use.tenure = use.tenure_of_call()
-        use.tenure.stand_for(use)
-        self._by_tenure[use.tenure] = use
+        tenure = use.tenure_of_call()
+        tenure.stand_for(use)
+        self._by_tenure[tenure] = use
 
     @contextlib.contextmanager
     def within(self, statement: Statement) -> Iterator[None]:
@@ -180,7 +180,8 @@ class Acquisitions(Generic[U]):
                     self.competed = True
             return (yield from plan)
         finally:
-            if use.recipe.acquired and next(self._wins):
+            use.has_won = use.recipe.acquired
+            if use.has_won and next(self._wins):
                 self._has_had_several = True
             self._entered[use] = self._entered.pop(use, None)
             use.waiting = False
@@ -213,21 +214,21 @@ class Acquisitions(Generic[U]):
         """The acquisition that a call like `release` refers to; RuntimeError if ambiguous."""
         return self._meant()[0]
 
-    def fenced(self, *, for_token: bool = False) -> U:
+    def fenced(self, *, for_token: bool = False, trusts_strangers: bool = False) -> U:
         """Return the acquisition that the caller's guard or fencing token stands for.
 
         That is the acquisition that the caller has made or inherited. If the caller may be either
         a late helper of an earlier holder or a helper of the present holder, this raises
         RuntimeError: a true guard would be wrong for the first, and a false guard for the second.
+        With `trusts_strangers`, a caller that has no acquisition always acts for the holder.
         """
         if not self._thread_local or self._statement():
             return self.current()
         callers = self._of_caller()
         if not callers:
-            use = self.current()
-            if self._has_had_several:
+            callers = [self.current()]
+            if self._has_had_several and not trusts_strangers:
                 raise self._ambiguous("this caller has no acquisition, and there have been several")
-            return use
         for use in callers:
             if use.active and not use.waiting:
                 return use
@@ -238,10 +239,12 @@ class Acquisitions(Generic[U]):
         return callers[0]
 
     def _of_caller(self) -> list[U]:
-        """Return the acquisitions that the caller has inherited or made, the latest first."""
-        inherited = [use for each in tenures.inherited() if (use := self._by_tenure.get(each))]
-        last = self._last.get(self._caller())
-        return inherited or self.all_own() or ([last] if last else [])
+        """Return the acquisitions that the caller has inherited or won, the latest first."""
+        inherited = [self._by_tenure.get(each) for each in tenures.inherited()]
+        for uses in (inherited, self.all_own(), [self._last.get(self._caller())]):
+            if won := [use for use in uses if use and use.has_won]:
+                return won
+        return []
 
     def _ambiguous(self, reason: str) -> RuntimeError:
         return RuntimeError(

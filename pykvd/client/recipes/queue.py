@@ -197,7 +197,7 @@ class BaseQueue:
         )
         draft.then(get(self.claims, prefix=True))
         others = yield from self.spellings.others(None)
-        revision, results, claims = yield from self.spellings.read(draft, others, None)
+        revision, results, _, claims = yield from self.spellings.read(draft, others, None)
         items, failed, bookkeeping = results
         claims |= {each.key.removeprefix(self.claims): each for each in bookkeeping if each.lease}
         # A claim may outlive its item, so look up whether each claimed item still exists.

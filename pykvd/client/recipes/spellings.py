@@ -16,6 +16,7 @@ from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.origins import set_guard
 from pykvd.client.core.view import outside_namespace
+from pykvd.client.inputs.requests import range_request
 from pykvd.client.services import calls
 from pykvd.client.services.cancellation import bounded
 from pykvd.client.services.recipe_keys import bookkeeping_prefixes
@@ -41,6 +42,8 @@ class Reading(NamedTuple):
 
     revision: int
     results: list[RangeResult]
+    others: list[bytes]
+    """The prefixes of the other spellings' claims that were read."""
     other_claims: dict[bytes, KeyValue]
     """The claims with a lease under other spellings, by the names of their items."""
 
@@ -103,7 +106,8 @@ class Spellings:
         except (errors.PermissionDenied, errors.TooManyOps):
             if not others:
                 raise
-            return (yield from self.read(draft, [], timeout))
+            permitted = yield from self._probe(others, timeout)
+            return (yield from self.read(draft, permitted if permitted != others else [], timeout))
         asked = len(draft.request.success)
         if namespace:
             for each in response.responses[:asked]:
@@ -117,7 +121,23 @@ class Spellings:
             for claim in found
             if claim.lease
         }
-        return Reading(done.revision, results[:asked], claims)
+        return Reading(done.revision, results[:asked], others, claims)
+
+    def _probe(self, others: list[bytes], timeout: float | None) -> Plan[list[bytes]]:
+        """Return those of `others` that the server lets the user read, and forget the rest.
+
+        This is for etcd, which may not tell a user whether auth is on.
+        """
+        denied = []
+        for prefix in others:
+            request = range_request(prefix, prefix=True, count_only=True)
+            try:
+                yield from outside_namespace(self._engine).call(methods.RANGE, request, timeout)
+            except errors.PermissionDenied:
+                denied.append(prefix)
+        known = _permitted(self._engine.writers, self._claims)
+        known.prefixes = [each for each in known.prefixes if each not in denied]
+        return [each for each in others if each not in denied]
 
     def _readable(self, deadline: float | None) -> Plan[list[bytes]]:
         engine = self._engine

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
-from pykvd.client.recipes import claim, queue
+from pykvd.client.recipes import claim, queue, tenures
 from pykvd.client.recipes.acquisitions import Acquisitions, Block
 from pykvd.client.recipes.producer import Producer
 from pykvd.client.runtime.log import logger
@@ -86,16 +86,16 @@ class Claim:
     def held(self) -> Condition:
         """A condition for transactions that holds while the caller has the item.
 
-        Raises RuntimeError as `Lock.held` does.
+        Raises RuntimeError if the caller's block has ended, and this object has another item.
         """
-        return self._acquisitions.fenced().recipe.held()
+        return self._acquisitions.fenced(trusts_strangers=True).recipe.held()
 
     def progress(self, value: Data) -> bool:
         """Replace the item's value without making it a new job: a later attempt gets this value.
 
         The item keeps its attempts and its lease. Returns False, and writes nothing, if the claim
         is lost, the item is gone, or a new job was written to it. Raises RuntimeError if the caller
-        has no item.
+        has no item, or cannot be told from a late helper of an earlier block, as in `Lock.held`.
         """
         data = arguments.data("value", value)
         return self._runner.run(self._acquisitions.fenced().recipe.progress(data))
@@ -116,7 +116,8 @@ class Claim:
     def __enter__(self) -> bytes:
         deadline = arguments.deadline(self._timeout)
         use = self._acquisitions.new(self)
-        claiming = use.recipe.begin(use.tenure, deadline, blocking=self._blocking)
+        block, *_ = tenures.inherited()  # `new` has just added it
+        claiming = use.recipe.begin(block, deadline, blocking=self._blocking)
         return use.run(self._acquisitions.entering(use, claiming))
 
     @with_statement

@@ -72,7 +72,8 @@ def expected(what, use, place):
             return "NameConflict"
         if what not in QUEUES:  # directly below the name, it is an item that was put by hand
             return "intended" if place == "below" else "independent"
-        return "warning" if place == "below" else "intended"
+        nested = "independent" if use.endswith("clear") else "warning"
+        return nested if place == "below" else "intended"
     if place == "below":
         waits = use in {"lock", "election", "leader"} and what in HOLDERS | {"ttl", "register"}
         return "warning" if waits else "independent"

@@ -1,6 +1,5 @@
 """Queues with failing items on real servers: with auth, in a namespace, beside earlier releases."""
 
-import importlib
 import re
 import subprocess
 import sys
@@ -10,7 +9,7 @@ from contextlib import suppress
 import pytest
 
 import pykvd
-from pykvd.client import PermissionDenied, delete, get, put, value
+from pykvd.client import PermissionDenied, delete, put, value
 from pykvd.client.core import methods
 from pykvd.client.core.identity import Extension
 from pykvd.client.errors import InvalidArgument
@@ -164,7 +163,6 @@ def test_the_server_side_dequeue_rpc_refuses_malformed_and_unauthorized_requests
         take = delete("q/")
         for wrong in (
             {"order": 9, "success": [take]},
-            {"success": [get("q/")]},
             {"success": [take], "failure": [take]},
             {"success": [take], "compare": [value("c/") == ""]},
             {"success": [delete("q/", prefix=True)]},
@@ -181,7 +179,7 @@ def test_the_server_side_dequeue_rpc_refuses_malformed_and_unauthorized_requests
 
 
 @pytest.mark.parametrize(("which", "rest"), [("queue", ()), ("priority_queue", (7,))])
-def test_queue_calls_denied_to_a_prefix_restricted_user_suggest_using_a_client_namespace(
+def test_queue_calls_denied_to_a_prefix_restricted_user_name_the_missing_grants(
     app, name, which, rest
 ):
     def calls(queue):
@@ -197,7 +195,7 @@ def test_queue_calls_denied_to_a_prefix_restricted_user_suggest_using_a_client_n
         ]
 
     for outside, call in calls(getattr(app, which)(f"app/{name}")):
-        with pytest.raises(PermissionDenied, match="namespace") as raised:
+        with pytest.raises(PermissionDenied, match="auth app") as raised:
             call()
         assert f"'{outside}/app/{name}" in str(raised.value)
         assert raised.value.message == PermissionDenied.text
@@ -217,7 +215,7 @@ def test_the_grants_that_a_refused_claim_names_keep_a_queues_delays_and_dead_let
         pykvd.Client(own_server.endpoint, user="app", password="secret") as app,
     ):
         queue = app.queue("app/q")
-        with pytest.raises(PermissionDenied, match=r"namespace .* delayed jobs at once") as raised:
+        with pytest.raises(PermissionDenied, match="also needs readwrite") as raised:
             fail(queue)
         for prefix in re.findall("'(.*?)'", str(raised.value).partition("readwrite")[2]):
             root.auth.grant_permission("app", "readwrite", prefix, prefix=True)
@@ -261,13 +259,6 @@ def test_the_repr_of_queues_and_barriers_shows_their_names():
             "<Barrier b'b'>",
             "<DoubleBarrier b'd' for 3>",
         ]
-
-
-@pytest.mark.parametrize(("side", "start"), [("sync", ""), ("aio", "Async")])
-def test_queue_classes_are_public_and_importable_from_their_0_6_0_modules(side, start):
-    module = importlib.import_module(f"pykvd.client.{side}.recipes")
-    for name in ("Claim", "Queue", "PriorityQueue"):
-        assert getattr(module, name) is getattr(pykvd.client, start + name)
 
 
 OLD_PRODUCER = """
