@@ -2,6 +2,7 @@
 
 It has everything for running a server in a program and for connecting to one:
 
+- `connect`, `connect_async`: a client of the directory or the cluster that a URL names.
 - `open`, `open_async`: a client of a directory that any number of processes share.
 - `serve`: a server in its own thread; `serve_cluster`: several.
 - `Server`: a server on the running event loop.
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from pykvd.api.v3.in_process import ForkedError
     from pykvd.client import AsyncClient, Client, EtcdError
     from pykvd.config import URL, Config
+    from pykvd.connecting import connect, connect_async
     from pykvd.daemon.aio import AsyncDatabase, open_async
     from pykvd.daemon.database import Database
     from pykvd.daemon.opening import open as open  # noqa: A004
@@ -53,6 +55,8 @@ __all__ = [
     "OpenError",
     "Server",
     "__version__",
+    "connect",
+    "connect_async",
     "open_async",
     "serve",
     "serve_cluster",
@@ -72,6 +76,8 @@ _HOMES = {
     "ForkedError": "pykvd.api.v3.in_process",
     "OpenError": "pykvd.daemon.protocol",
     "Server": "pykvd.server.member",
+    "connect": "pykvd.connecting",
+    "connect_async": "pykvd.connecting",
     "open": "pykvd.daemon.opening",
     "open_async": "pykvd.daemon.aio",
     "serve": "pykvd.embedded.background",

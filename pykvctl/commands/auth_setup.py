@@ -9,12 +9,14 @@ import shlex
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
+from urllib.parse import quote as percent_encode
+from urllib.parse import urlencode
 
 from pykvctl.commands.init import cluster_folder
 from pykvctl.connection.ranges import check_whole_name, prefix_end
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import command, flag
-from pykvctl.provisioning.hosts import check_user
+from pykvctl.provisioning.hosts import check_user, url
 from pykvctl.session import Session
 from pykvctl.tasks.remaining_access import warn_of_root_password
 from pykvctl.terminal.prompt import user_text
@@ -111,6 +113,8 @@ def app(session: Session, args: list[str], replace: str | None, any_prefix: bool
             own = folder.add_user(name)
             lines.append(f"# It needs the folder {quote(str(own))}, and from its file env:")
             lines += os.fsdecode((own / "env").read_bytes()).splitlines()
+            hosts = [url(host, 2379) for host in folder.hosts]
+            lines += _url_line(hosts, parameters={"credentials": str(own.resolve())})
     elif file:
         lines += _login(session, name, file if is_new or file.exists() else None)
     if replace is not None and replace in users:
@@ -273,4 +277,21 @@ def _login(session: Session, name: str, password_file: Path | None) -> list[str]
         lines.append("# The user existed, and keeps its password: put that in ETCDCTL_PASSWORD.")
     if flags.cert:
         lines.append("# It also needs a certificate, in ETCDCTL_CERT and ETCDCTL_KEY.")
-    return lines
+    login = f"{percent_encode(name, safe='')}:$ETCDCTL_PASSWORD@"
+    return lines + _url_line(endpoints.split(","), {"ca": values["CACERT"]}, login)
+
+
+def _url_line(endpoints: list[str], parameters: dict[str, str], login: str = "") -> list[str]:
+    """Return the shell line that sets the URL of `pykvd.connect`; none for a unix socket.
+
+    The URL has no namespace: a program that sets its own would then use other keys, unnoticed.
+    """
+    schemes, _, hosts = zip(*(each.partition("://") for each in endpoints), strict=True)
+    if set(schemes) not in ({"http"}, {"https"}):
+        return []
+    address = f"{schemes[0].replace('http', 'pykvd')}://{login}{','.join(hosts)}"
+    if "https" in schemes and (given := {name: at for name, at in parameters.items() if at}):
+        address += "?" + urlencode(
+            given, safe="/", errors="surrogateescape", quote_via=percent_encode
+        )
+    return [f'export PYKVD_URL="{address}"']

@@ -13,8 +13,8 @@ It works with pykvd and with etcd. Both clients have the same methods; those of 
 awaited. Failures are the exceptions of `pykvd.client.errors`. `docs/client.md` is the guide.
 
 Inside, `inputs` checks arguments. `services` and `core` decide what to send, without any I/O, and
-`sync` and `aio` send it. `history` adds history, revert and undo to `services`. `runtime` has the
-threads and the handling of forks.
+`sync` and `aio` send it. `history` adds history, revert and undo to `services`, and `settings` live
+settings. `runtime` has the threads and the handling of forks.
 `transport` is the interface of transports, and `wire` implements it on sockets.
 """
 
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease as AsyncLease
     from pykvd.client.aio.live import Mirror as AsyncMirror
     from pykvd.client.aio.live import Registration as AsyncRegistration
+    from pykvd.client.aio.live import Settings as AsyncSettings
     from pykvd.client.aio.queues import Claim as AsyncClaim
     from pykvd.client.aio.queues import PriorityQueue as AsyncPriorityQueue
     from pykvd.client.aio.queues import Queue as AsyncQueue
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
         ElectionNotLeader,
         EtcdError,
         FutureRevision,
+        InvalidSettings,
         KeyChanged,
         KeyExists,
         LeaseLost,
@@ -71,7 +73,7 @@ if TYPE_CHECKING:
     from pykvd.client.sync.client import Client
     from pykvd.client.sync.leading import Term
     from pykvd.client.sync.lease import Lease
-    from pykvd.client.sync.live import Mirror, Registration
+    from pykvd.client.sync.live import Mirror, Registration, Settings
     from pykvd.client.sync.queues import Claim, PriorityQueue, Queue
     from pykvd.client.sync.recipes import (
         Barrier,
@@ -129,6 +131,7 @@ __all__ = [
     "AsyncRegistration",
     "AsyncSTM",
     "AsyncSemaphore",
+    "AsyncSettings",
     "AsyncTerm",
     "AsyncWatch",
     "AuthFailed",
@@ -149,6 +152,7 @@ __all__ = [
     "Event",
     "FutureRevision",
     "History",
+    "InvalidSettings",
     "Isolation",
     "KeyChange",
     "KeyChanged",
@@ -179,6 +183,7 @@ __all__ = [
     "Semaphore",
     "SemaphoreMismatch",
     "SessionExpired",
+    "Settings",
     "StoreRolledBack",
     "Term",
     "Times",
@@ -217,6 +222,7 @@ _HOMES = {
     "AsyncRegistration": "aio.live:Registration",
     "AsyncSTM": "aio.stm:STM",
     "AsyncSemaphore": "aio.recipes:Semaphore",
+    "AsyncSettings": "aio.live:Settings",
     "AsyncTerm": "aio.leading:Term",
     "AsyncWatch": "aio.watch:Watch",
     "AuthFailed": "errors",
@@ -241,6 +247,7 @@ _HOMES = {
     "KeyChange": "values",
     "KeyChanged": "errors",
     "KeyExists": "errors",
+    "InvalidSettings": "errors",
     "KeyValue": "values",
     "Lease": "sync.lease",
     "LeaseLost": "errors",
@@ -265,6 +272,7 @@ _HOMES = {
     "NameConflict": "errors",
     "SemaphoreMismatch": "errors",
     "SessionExpired": "errors",
+    "Settings": "sync.live",
     "StoreRolledBack": "errors",
     "Term": "sync.leading",
     "Times": "wire.limits",

@@ -1,6 +1,6 @@
 """An exception class for every error of a call, so that programs need not compare texts.
 
-All are `EtcdError`. The class follows from the server's text, or for other texts from the gRPC
+All but `InvalidSettings` are `EtcdError`. The class follows from the text, or else from the gRPC
 code. Wrong arguments are TypeError and ValueError, raised before anything is sent.
 """
 # Errors of the API are named as the API names them, without a suffix.
@@ -161,6 +161,15 @@ class NameConflict(FailedPrecondition):
     """A queue has found a key of a lock or similar recipe, or a double barrier a data key."""
 
     text = HOLDER_IN_QUEUE
+
+
+class InvalidSettings(ValueError):
+    """The keys of `settings` do not fit their model; the text names each key and its cause."""
+
+    def __init__(self, message: str, fields: Sequence[str] = ()) -> None:
+        super().__init__(message)
+        self.fields: list[str] = list(fields)
+        """The fields that are wrong; empty if only their combination is."""
 
 
 class ElectionNotLeader(EtcdError):

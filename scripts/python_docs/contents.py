@@ -70,7 +70,11 @@ PAGES = {
         "True` on it to have its writes [applied once](../guarantees.md#each-write-once); they "
         "then call `/pykvdpb.Writes/Put` and its siblings.",
     ),
-    "client.md": Page("The blocking client", "pykvd.client.Client pykvd.client", _CALLS),
+    "client.md": Page(
+        "The blocking client",
+        "pykvd.connect pykvd.connect_async pykvd.client.Client pykvd.client",
+        _CALLS,
+    ),
     # It gets those names of client.md that begin with `Async`.
     "asyncio.md": Page(
         "The asyncio client",
@@ -113,7 +117,7 @@ INTERNAL = r"""(?x)
     [A-Z] | pytest_\w+ | \w+\.of
     | check_place | commit | decode | from_status | parse_age | previous | quick | reads_only
     | txn_result
-    | (Async)?(Watch|Mirror|Registration)\.start
+    | (Async)?(Watch|Mirror|Settings|Registration)\.start
     | Server\.(network|workers)_type | Times\.keepalive
     | GrpcProxy\.(cache|listener|namespace|watches) | Forwarder\.(connected|forget)
 """

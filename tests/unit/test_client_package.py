@@ -16,6 +16,7 @@ SETUPTOOLS = CLIENT["tool"]["setuptools"]
 DISTRIBUTIONS = {
     "google": "protobuf",
     "grpc": "grpcio",
+    "pydantic_core": "pydantic",
     "yaml": "PyYAML",
     "opentelemetry": "opentelemetry-api",
 }
@@ -71,7 +72,7 @@ def test_the_client_distributions_dependencies_match_the_libraries_it_imports(im
     libraries = tops - sys.stdlib_module_names - PACKAGES.keys()
     project = CLIENT["project"]
     extras = project["optional-dependencies"]
-    required = project["dependencies"] + extras["pykvctl"] + extras["tracing"]
+    required = project["dependencies"] + extras["pykvctl"] + extras["settings"] + extras["tracing"]
     assert {DISTRIBUTIONS.get(name, name) for name in libraries} == {
         re.split("[<>=]", each)[0] for each in required
     }

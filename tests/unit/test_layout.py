@@ -19,7 +19,7 @@ LAYERS = {
     "": (
         "__main__ testing logs",
         "backup",
-        "cli embed embedded offline",
+        "cli connecting embed embedded offline",
         "daemon",
         "server",
         "proxy",
@@ -102,14 +102,14 @@ def test_the_client_core_imports_no_service_modules() -> None:
     assert [name for name in named if name.startswith("pykvd.client.services")] == []
 
 
-def test_only_the_two_clients_import_history_within_the_client_package() -> None:
+def test_only_settings_and_the_two_clients_import_history_within_the_client_package() -> None:
     importers = {
         file.relative_to(ROOT / "client").parts[0]
         for file in (ROOT / "client").rglob("*.py")
         if file != ROOT / "client/services/undoing.py"  # an import path of earlier releases
         and "pykvd.client.history" in file.read_text()
     }
-    assert importers == {"history", "aio", "sync"}
+    assert importers == {"history", "settings", "aio", "sync"}
 
 
 def test_only_modules_that_assemble_a_member_import_the_node() -> None:

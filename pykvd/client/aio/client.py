@@ -22,7 +22,8 @@ from pykvd.client.aio.watch import Watch
 from pykvd.client.core.engine import DEFAULT_TIMEOUT
 from pykvd.client.core.watching import ProgramWatcher
 from pykvd.client.errors import LeaseNotFound
-from pykvd.client.inputs import arguments, formats, requests, settings
+from pykvd.client.inputs import arguments, formats, requests
+from pykvd.client.inputs import settings as setup  # the client has a method of that name
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
 from pykvd.client.services import batches, calls, conditional, counters, leases, touching
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta
 
     from pykvd.client.aio.leading import Term
-    from pykvd.client.aio.live import Mirror, Registration
+    from pykvd.client.aio.live import Mirror, Registration, Settings
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.inputs.arguments import Data, HasId
@@ -77,7 +78,7 @@ class AsyncClient:
 
     def __init__(
         self,
-        endpoints: str | Iterable[str] = settings.DEFAULT_ENDPOINT,
+        endpoints: str | Iterable[str] = setup.DEFAULT_ENDPOINT,
         *,
         user: str | None = None,
         password: str | None = None,
@@ -109,9 +110,9 @@ class AsyncClient:
 
         """
         single = dialling.is_single(transport)
-        names = [IN_PROCESS] if single else settings.parse_endpoints(endpoints, tls)
-        settings.check_tls(tls)
-        self._engine = settings.make_engine(
+        names = [IN_PROCESS] if single else setup.parse_endpoints(endpoints, tls)
+        setup.check_tls(tls)
+        self._engine = setup.make_engine(
             names,
             user=user,
             password=password,
@@ -322,7 +323,7 @@ class AsyncClient:
         revision: int = 0,
         serializable: bool = False,
         keys_only: bool = False,
-        page_size: int = settings.PAGE_SIZE,
+        page_size: int = setup.PAGE_SIZE,
         timeout: Duration | None = None,
     ) -> AsyncIterator[KeyValue]:
         """The keys of a range one by one, read in pages, all as of one revision.
@@ -496,7 +497,10 @@ class AsyncClient:
         ignore_lease: bool = False,
         timeout: Duration | None = None,
     ) -> PutResult:
-        """Write a value as JSON; the rest is as for `put`. With `ignore_value` it must be None."""
+        """Write a value, a dataclass or a pydantic model as JSON; the rest is as for `put`.
+
+        With `ignore_value` the value must be None.
+        """
         data = b"" if ignore_value and value is None else formats.as_json(value)
         return await self.put(
             key,
@@ -689,7 +693,7 @@ class AsyncClient:
         prev_kv: bool = False,
         progress: bool = False,
         skip: Skip | Iterable[Skip] = (),
-        patience: Duration | None = settings.RECONNECT_TIMEOUT_S,
+        patience: Duration | None = setup.RECONNECT_TIMEOUT_S,
         timeout: Duration | None = None,
     ) -> AwaitableWatch:
         """Changes of a key, a range or a prefix, from when it is awaited, entered or iterated.
@@ -903,7 +907,7 @@ class AsyncClient:
         *,
         decode: Callable[[bytes], Any] = bytes,
         on_change: OnChange | None = None,
-        max_bytes: int = settings.MIRROR_BYTES,
+        max_bytes: int = setup.MIRROR_BYTES,
         timeout: Duration | None = None,
     ) -> AwaitableContext[Mirror[Any]]:
         """A local copy of the keys under `prefix`: a read-only mapping that follows their changes.
@@ -924,6 +928,27 @@ class AsyncClient:
 
         mirror = Mirror(self._runner, Replica(self._engine, prefix, decode, on_change, max_bytes))
         return AwaitableContext(lambda: mirror.start(timeout))
+
+    def settings(
+        self, prefix: Data, model: type[T], *, timeout: Duration | None = None
+    ) -> AwaitableContext[Settings[T]]:
+        """Live settings: a dataclass or pydantic model with one key for each field. Needs pydantic.
+
+        Args:
+            prefix: of the keys, which end with the fields' names. A missing key has the field's
+                default, and other keys are ignored. A value is plain text, or else JSON.
+            model: the class of the settings.
+            timeout: seconds for each call of the first read.
+
+        Raises:
+            InvalidSettings: neither the keys nor any revision in their history fits the model.
+
+        """
+        from pykvd.client.aio.live import Settings  # noqa: PLC0415 - starts sooner
+        from pykvd.client.settings.live import LiveSettings  # noqa: PLC0415
+
+        live = Settings(self._runner, LiveSettings(self._engine, prefix, model))
+        return AwaitableContext(lambda: live.start(timeout))
 
     def barrier(self, name: Data) -> recipes.Barrier:
         """A barrier on the key `name`."""

@@ -1,8 +1,8 @@
-"""Mirrors and registrations: what is kept up to date in the background, for asyncio."""
+"""Mirrors, settings and registrations: kept up to date in the background, for asyncio."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Generic, Protocol, Self, TypeVar
 
 from pykvd.client.aio.acquisition import Acquisition
 from pykvd.client.core.misuse import refuse_if_closed
@@ -17,9 +17,11 @@ if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease
     from pykvd.client.aio.runner import Runner
     from pykvd.client.core.steps import Plan
+    from pykvd.client.errors import InvalidSettings
     from pykvd.client.inputs.arguments import Data
     from pykvd.client.recipes.mirror import Replica
     from pykvd.client.recipes.session import Session
+    from pykvd.client.settings.live import LiveSettings
     from pykvd.common.clocks import Duration
 
 V = TypeVar("V")
@@ -45,9 +47,12 @@ class Mirror(MirrorView[V]):
 
     async def start(self, timeout: Duration | None) -> Self:
         """Read the prefix and start following it; called by the client."""
+        await self._runner.run(self._replica.start(timeout))
+        return self._follow()
+
+    def _follow(self) -> Self:
         replica = self._replica
         runner = self._runner
-        await runner.run(replica.start(timeout))
         replica.restart = lambda: runner.spawn(replica.follow(), replica.close)
         replica.restart()
         return self
@@ -67,6 +72,62 @@ class Mirror(MirrorView[V]):
 
     async def __aenter__(self) -> Self:
         refuse_if_closed("mirror", is_closed=self._replica.closed)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+
+class Settings(Generic[V]):
+    """Validated settings that follow their keys; made by `AsyncClient.settings`."""
+
+    def __init__(self, runner: Runner, live: LiveSettings[V]) -> None:
+        self._runner = runner
+        self._live = live
+        self._mirror = Mirror(runner, live.replica)
+
+    def __repr__(self) -> str:
+        return f"<Settings of {self._live.replica.prefix!r}>"
+
+    async def start(self, timeout: Duration | None) -> Self:
+        """Read the settings and start following them; called by the client."""
+        try:
+            await self._runner.run(self._live.replica.start(timeout))
+            await self._runner.run(self._live.start(timeout))
+        except BaseException:
+            self.close()
+            raise
+        self._mirror._follow()
+        return self
+
+    @property
+    def value(self) -> V:
+        """The model as of the last valid revision; never blocks."""
+        return self._live.value
+
+    @property
+    def error(self) -> InvalidSettings | None:
+        """Why the keys are not valid now, so that `value` is older; None if they are valid."""
+        return self._live.error
+
+    @property
+    def stale(self) -> bool:
+        """Whether the settings are not following changes now, as during an outage."""
+        return self._mirror.stale
+
+    async def update(self, /, **fields: object) -> None:
+        """Write fields in one transaction; unless it is stale, `value` has them afterwards.
+
+        Raises ValueError, and writes nothing, if the settings would not be valid.
+        """
+        await self._runner.run(self._live.update(fields))
+
+    def close(self) -> None:
+        """Stop following; the last value stays readable."""
+        self._mirror.close()
+
+    async def __aenter__(self) -> Self:
+        refuse_if_closed("Settings", is_closed=self._live.replica.closed)
         return self
 
     async def __aexit__(self, *_: object) -> None:

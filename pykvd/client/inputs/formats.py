@@ -37,8 +37,28 @@ def as_json(value: object) -> bytes:
     import json  # noqa: PLC0415
 
     try:
-        return json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
+        return json.dumps(value, ensure_ascii=False, allow_nan=False, default=_fields_of).encode()
     except TypeError as error:
         raise TypeError(f"value: {error}") from None
     except (ValueError, RecursionError) as error:
         raise ValueError(f"value: {error}") from None
+
+
+def _fields_of(value: Any) -> object:
+    """Turn a dataclass or a pydantic model into what `json` can encode."""
+    import dataclasses  # noqa: PLC0415
+
+    if not isinstance(value, type):
+        if hasattr(value, "model_dump"):
+            dumped = value.model_dump(mode="json", by_alias=True)
+            refuse_masked(type(value).__name__, as_json(dumped))
+            return dumped
+        if dataclasses.is_dataclass(value):
+            return {each.name: getattr(value, each.name) for each in dataclasses.fields(value)}
+    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+
+
+def refuse_masked(name: str, data: bytes) -> None:
+    """Raise ValueError if pydantic has put asterisks into this JSON instead of a secret."""
+    if b'"**********"' in data:
+        raise ValueError(f"{name} has a secret, which would be stored as asterisks: pass a dict")

@@ -16,7 +16,8 @@ import pykvd.common.etcd.errors  # noqa: F401
 from pykvd.client.core.engine import DEFAULT_TIMEOUT
 from pykvd.client.core.watching import ProgramWatcher
 from pykvd.client.errors import LeaseNotFound
-from pykvd.client.inputs import arguments, formats, requests, settings
+from pykvd.client.inputs import arguments, formats, requests
+from pykvd.client.inputs import settings as setup  # the client has a method of that name
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
 from pykvd.client.services import batches, calls, conditional, counters, leases, touching
@@ -45,7 +46,7 @@ if TYPE_CHECKING:
     from pykvd.client.recipes.stm import Isolation
     from pykvd.client.services.read_cache import ReadCache
     from pykvd.client.sync.leading import Term
-    from pykvd.client.sync.live import Mirror, Registration
+    from pykvd.client.sync.live import Mirror, Registration, Settings
     from pykvd.client.transport import Transport
     from pykvd.client.values import (
         DeleteResult,
@@ -79,7 +80,7 @@ class Client:
 
     def __init__(
         self,
-        endpoints: str | Iterable[str] = settings.DEFAULT_ENDPOINT,
+        endpoints: str | Iterable[str] = setup.DEFAULT_ENDPOINT,
         *,
         user: str | None = None,
         password: str | None = None,
@@ -114,9 +115,9 @@ class Client:
 
         """
         single = dialling.is_single(transport)
-        names = [IN_PROCESS] if single else settings.parse_endpoints(endpoints, tls)
-        settings.check_tls(tls)
-        self._engine = settings.make_engine(
+        names = [IN_PROCESS] if single else setup.parse_endpoints(endpoints, tls)
+        setup.check_tls(tls)
+        self._engine = setup.make_engine(
             names,
             user=user,
             password=password,
@@ -321,7 +322,7 @@ class Client:
         revision: int = 0,
         serializable: bool = False,
         keys_only: bool = False,
-        page_size: int = settings.PAGE_SIZE,
+        page_size: int = setup.PAGE_SIZE,
         timeout: Duration | None = None,
     ) -> Iterator[KeyValue]:
         """The keys of a range one by one, read in pages, all as of one revision.
@@ -495,7 +496,10 @@ class Client:
         ignore_lease: bool = False,
         timeout: Duration | None = None,
     ) -> PutResult:
-        """Write a value as JSON; the rest is as for `put`. With `ignore_value` it must be None."""
+        """Write a value, a dataclass or a pydantic model as JSON; the rest is as for `put`.
+
+        With `ignore_value` the value must be None.
+        """
         data = b"" if ignore_value and value is None else formats.as_json(value)
         return self.put(
             key,
@@ -688,7 +692,7 @@ class Client:
         prev_kv: bool = False,
         progress: bool = False,
         skip: Skip | Iterable[Skip] = (),
-        patience: Duration | None = settings.RECONNECT_TIMEOUT_S,
+        patience: Duration | None = setup.RECONNECT_TIMEOUT_S,
         timeout: Duration | None = None,
     ) -> Watch:
         """Changes of a key, a range or a prefix; returns once the server has confirmed it.
@@ -894,7 +898,7 @@ class Client:
         *,
         decode: Callable[[bytes], Any] = bytes,
         on_change: OnChange | None = None,
-        max_bytes: int = settings.MIRROR_BYTES,
+        max_bytes: int = setup.MIRROR_BYTES,
         timeout: Duration | None = None,
     ) -> Mirror[Any]:
         """A local copy of the keys under `prefix`: a read-only mapping that follows their changes.
@@ -915,6 +919,27 @@ class Client:
 
         mirror = Mirror(self._runner, Replica(self._engine, prefix, decode, on_change, max_bytes))
         return mirror.start(timeout)
+
+    def settings(
+        self, prefix: Data, model: type[T], *, timeout: Duration | None = None
+    ) -> Settings[T]:
+        """Live settings: a dataclass or pydantic model with one key for each field. Needs pydantic.
+
+        Args:
+            prefix: of the keys, which end with the fields' names. A missing key has the field's
+                default, and other keys are ignored. A value is plain text, or else JSON.
+            model: the class of the settings.
+            timeout: seconds for each call of the first read.
+
+        Raises:
+            InvalidSettings: neither the keys nor any revision in their history fits the model.
+
+        """
+        from pykvd.client.settings.live import LiveSettings  # noqa: PLC0415
+        from pykvd.client.sync.live import Settings  # noqa: PLC0415 - starts sooner
+
+        live = Settings(self._runner, LiveSettings(self._engine, prefix, model))
+        return live.start(timeout)
 
     def barrier(self, name: Data) -> recipes.Barrier:
         """A barrier on the key `name`."""

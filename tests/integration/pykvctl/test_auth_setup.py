@@ -5,6 +5,7 @@ import shutil
 import subprocess
 from functools import partial
 from pathlib import Path
+from urllib.parse import unquote
 
 import pytest
 
@@ -30,7 +31,7 @@ def exported(script: str) -> dict[str, str]:
     """The variables that a shell has after a script."""
     command = ["sh", "-ec", f"{script}\nenv"]
     lines = subprocess.check_output(command, env={"PATH": os.defpath}, text=True).splitlines()
-    return dict(line.split("=", 1) for line in lines if line.startswith("ETCDCTL_"))
+    return dict(line.split("=", 1) for line in lines if line.startswith(("ETCDCTL_", "PYKVD_")))
 
 
 def assert_confined(environ: dict[str, str]) -> None:
@@ -68,6 +69,12 @@ def test_auth_app_with_certificates_confines_an_application_to_its_prefix() -> N
         assert (home / "admin/root.password").stat().st_mode & 0o777 == 0o600
         printed = ctl(root, "auth", "app", "shop", "/shop/")
         assert_confined(exported(printed[0]) | here)
+        address, _, credentials = exported(printed[0])["PYKVD_URL"].partition("?credentials=")
+        assert address == "pykvds://127.0.0.1:2379"
+        shutil.copytree(unquote(credentials), "copied")
+        moved = here["ETCDCTL_ENDPOINTS"].replace("https", "pykvds")
+        with pykvd.connect(f"{moved}?credentials=copied&namespace=/shop/&timeout=60") as db:
+            assert db.get_text("a") == "1"
 
         status, key = ctl(root, "auth", "status"), (home / "users/shop/tls.key").read_bytes()
         assert "already" in ctl(root, "auth", "init")[0]
@@ -156,6 +163,8 @@ def test_auth_init_sets_up_passwords_and_can_be_rerun_after_an_interruption() ->
         assert ctl(root, "auth", "app", "shop", "/shop/") == printed
         assert Path("shop.password").read_text().strip() not in printed[0]
         assert_confined(exported(printed[0]))
+        with pykvd.connect(exported(printed[0])["PYKVD_URL"]) as db:
+            assert db.get_text("/shop/a", timeout=60) == "1"
 
         ctl(root, "user", "delete", "shop")
         assert "old password" in ctl(root, "auth", "app", "shop", "/shop/", status=1)[1]

@@ -1,0 +1,78 @@
+"""`pykvd.connect`: a client of a directory or of a cluster, chosen by one URL."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, TypeVar
+
+import pykvd
+from pykvd.client.inputs.urls import Target, target_of
+
+if TYPE_CHECKING:
+    from pykvd.client import AsyncClient, Client
+    from pykvd.client.aio.starting import AwaitableContext
+
+C = TypeVar("C", "Client", "AsyncClient")
+
+
+def connect(url: str | None = None, *, default: str | None = None) -> Client:
+    """A client of the store that a URL names, so that one program runs on a directory or a cluster.
+
+    | URL | store |
+    | --- | --- |
+    | `file:app.pykvd`, `file:///var/lib/app` | a directory, as with `pykvd.open` |
+    | `pykvd://[user:password@]host[:port],host...` | a cluster |
+    | `pykvds://...` | a cluster with TLS |
+
+    Parameters follow a `?`, joined by `&`: `namespace`, `timeout`, and for TLS either `credentials`
+    (the folder that `pykvctl auth app` makes) or the files `ca`, `cert` and `key`.
+
+    Args:
+        url: by default the variable `PYKVD_URL`.
+        default: the URL to use if there is neither.
+
+    Raises:
+        ValueError: there is no URL, or it is wrong; the text does not quote it.
+
+    """
+    target = target_of(url, default)
+    if target.directory:
+        _require_server()
+        return _inside(target, pykvd.open(target.directory, **target.arguments))
+    return _inside(target, pykvd.Client(**target.arguments))
+
+
+def connect_async(
+    url: str | None = None, *, default: str | None = None
+) -> AwaitableContext[AsyncClient]:
+    """`pykvd.connect` for asyncio: await the result, or enter it with `async with`."""
+    from pykvd.client.aio.starting import AwaitableContext  # noqa: PLC0415 - imports asyncio
+
+    target = target_of(url, default)
+
+    if target.directory:
+        _require_server()
+
+    async def start() -> AsyncClient:
+        if target.directory:
+            return _inside(target, await pykvd.open_async(target.directory, **target.arguments))
+        return _inside(target, pykvd.AsyncClient(**target.arguments))
+
+    return AwaitableContext(start)
+
+
+def _require_server() -> None:
+    """Say what a `file:` URL needs if only pykvd-client is installed."""
+    try:
+        _ = pykvd.open
+    except ModuleNotFoundError as error:
+        text = f"a file: URL needs the server; {error}"
+        raise ModuleNotFoundError(text, name=error.name) from None
+
+
+def _inside(target: Target, client: C) -> C:
+    """Return the client in the URL's namespace; unlike other views, this one closes the client."""
+    if not target.namespace:
+        return client
+    view = client.namespace(target.namespace)
+    view._is_view = False
+    return view

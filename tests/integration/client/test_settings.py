@@ -1,0 +1,139 @@
+"""Live settings are always a whole valid revision, in every process."""
+
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from datetime import timedelta
+
+import pydantic
+import pytest
+
+from pykvd.client import Client, InvalidSettings
+from tests.harness import wait_until
+
+
+@dataclass
+class Limits:
+    burst: int = 1
+
+
+@dataclass
+class Shop:
+    rate: int = 10
+    ceiling: int = 100
+    is_open: bool = False
+    banner: str = ""
+    owner: str | None = None
+    limits: Limits = field(default_factory=Limits)
+
+    def __post_init__(self):
+        if self.rate > self.ceiling:
+            raise ValueError("the rate is above the ceiling")
+
+
+class Strict(pydantic.BaseModel, extra="forbid", strict=True):
+    rate: int = pydantic.Field(alias="Rate")
+    token: pydantic.SecretStr = pydantic.SecretStr("")
+    pause: timedelta = timedelta(0)
+    region: str | None = "eu"
+
+
+def test_values_are_read_as_people_type_them_and_other_keys_are_ignored(client, name):
+    typed = {"rate": "5\n", "is_open": "True", "banner": "5", "limits": '{"burst": 3}', "new": "x"}
+    with client.settings(name, Shop) as settings:
+        assert (settings.value, settings.error, settings.stale) == (Shop(), None, False)
+        client.put_many({name + key: value for key, value in typed.items()})
+        wanted = Shop(rate=5, is_open=True, banner="5", limits=Limits(3))
+        wait_until(lambda: settings.value == wanted, "the values")
+        client.put(f"{name}is_open", "false")
+        client.delete(f"{name}rate")
+        wait_until(lambda: (settings.value.rate, settings.value.is_open) == (10, False), "defaults")
+    assert settings.stale
+
+
+def test_an_invalid_write_leaves_the_value_here_and_in_a_process_that_starts(client, name):
+    client.put(f"{name}rate", "5")
+    with client.settings(name, Shop) as settings:
+        with warnings.catch_warnings(record=True, action="always") as caught:
+            client.put(f"{name}rate", "hunter2")
+            client.put(f"{name}banner", "written later")
+            client.put(f"{name}rate", b"\xff")
+            wait_until(lambda: "UTF-8" in str(settings.error), "the errors")
+        first, _ = (str(each.message) for each in caught)
+        assert f"{name}rate': Input should be a valid integer" in first
+        assert "hunter2" not in first
+        with pytest.warns(RuntimeWarning):
+            late = client.settings(name, Shop)
+        with late:
+            assert late.value == settings.value == Shop(rate=5)
+            assert late.error.fields == ["rate"]
+        settings.update(rate=6)
+        assert (settings.value, settings.error) == (Shop(rate=6, banner="written later"), None)
+
+
+def test_a_start_goes_back_past_a_deletion_and_raises_if_no_revision_is_valid(client, name):
+    with pytest.raises(InvalidSettings, match="rate': Field required"):
+        client.settings(name, Strict)
+    client.put(f"{name}rate", "1")
+    client.put(f"{name}rate", "2")
+    deleted = client.delete(f"{name}rate")
+    with pytest.warns(RuntimeWarning), client.settings(name, Strict) as settings:
+        assert settings.value.rate == 2
+    client.compact(deleted.revision)
+    with pytest.raises(InvalidSettings, match="rate': Field required"):
+        client.settings(name, Strict)
+
+
+def test_update_writes_all_fields_at_one_revision_or_nothing(client, name):
+    with client.settings(name, Shop) as settings:
+        settings.update(rate=200, ceiling=300, banner="null", owner="me", limits=Limits(2))
+        assert settings.value == Shop(200, 300, banner="null", owner="me", limits=Limits(2))
+        (revision,) = {each.mod_revision for each in client.range(name, prefix=True)}
+        for changes, text in [
+            ({"banner": "x", "ceiling": 1}, "above the ceiling"),
+            ({"rate": "fast"}, "valid integer"),
+            ({"rat": 1}, "rat: the settings have no such field"),
+        ]:
+            with pytest.raises(ValueError, match=text):
+                settings.update(**changes)
+        assert {each.mod_revision for each in client.range(name, prefix=True)} == {revision}
+        settings.update(owner=None)
+        assert settings.value.owner is None
+
+
+def test_a_pydantic_model_keeps_its_secrets_and_types_through_an_update(client, name):
+    client.put_many({f"{name}rate": "1", f"{name}of_a_newer_release": "x"})
+    with client.settings(name, Strict) as settings:
+        settings.update(token=pydantic.SecretStr("abc"), pause=timedelta(seconds=90))
+        assert settings.value.token.get_secret_value() == client.get_text(f"{name}token") == "abc"
+        assert settings.value.pause == timedelta(seconds=90)
+        with pytest.raises(ValueError, match="None would be read as the text 'null'"):
+            settings.update(region=None)
+
+
+def test_updates_that_are_each_valid_cannot_make_an_invalid_combination(server, name):
+    def try_to(**changes):
+        try:
+            settings.update(**changes)
+        except ValueError:
+            return False
+        return True
+
+    with Client(server.endpoint) as client, client.settings(name, Shop) as settings:
+        for _ in range(10):
+            settings.update(rate=10, ceiling=100)
+            with ThreadPoolExecutor() as pool:
+                tries = pool.submit(try_to, rate=60), pool.submit(try_to, ceiling=50)
+            assert sorted(each.result() for each in tries) == [False, True]
+
+
+def test_put_json_takes_dataclasses_and_models_but_stores_no_masked_secret(client, name):
+    class Order(pydantic.BaseModel):
+        wait: timedelta = pydantic.Field(alias="Wait")
+
+    client.put_json(name, [Limits(2), Order(Wait=60)])
+    assert client.get_json(name) == [{"burst": 2}, {"Wait": "PT1M"}]
+    with pytest.raises(ValueError, match="Strict has a secret"):
+        client.put_json(name, Strict(Rate=1, token=pydantic.SecretStr("abc")))
+    with pytest.raises(TypeError, match="not JSON serializable"):
+        client.put_json(name, Limits)
