@@ -19,7 +19,7 @@ from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.old_times import OldTimes
 from pykvd.store.mvcc.errors import UncertainTimeError
-from pykvd.store.mvcc.revision_times import EMPTY
+from pykvd.store.mvcc.revision_times import EMPTY, RESOLUTION_NS
 
 #: Seconds between two automatic compactions in mode `revision` (etcd's figure).
 REVISION_INTERVAL = 300.0
@@ -138,7 +138,8 @@ class AutoCompactor(PeriodicTask):
         """
         if self._is_urgent():
             return time_ns - age_ns
-        longest = int(PAUSE_PART * self._retention * 1e9)
+        # Even the times of a store that never pauses are over a second apart.
+        longest = max(int(PAUSE_PART * self._retention * 1e9), 2 * RESOLUTION_NS)
         stored = chain(self._applier.revision_times.newest_first(), self._old_times.newest_first())
         for written in stored:
             if written < time_ns:

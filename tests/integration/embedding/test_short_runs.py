@@ -7,7 +7,7 @@ from pykvd.client.errors import Compacted
 from pykvd.cluster.node.clock import ClusterClock
 
 
-@pytest.mark.parametrize(("mode", "retention"), [("periodic", "1h"), ("revision", "2")])
+@pytest.mark.parametrize(("mode", "retention"), [("periodic", "1h"), ("revision", "10")])
 def test_startup_compacts_revisions_older_than_the_retention_despite_short_runs(
     tmp_path, monkeypatch, mode, retention
 ):
@@ -20,7 +20,8 @@ def test_startup_compacts_revisions_older_than_the_retention_despite_short_runs(
 
     monkeypatch.setattr("pykvd.cluster.node.node.ClusterClock", later_clock)
     revisions = {}
-    for minute in (0, 40, 80, 120):
+    # Each pause counts for a tenth of the retention, so ten of them make history expire.
+    for minute in range(0, 480, 40):
         with pykvd.serve(config) as server, server.client() as client:
             revisions[minute] = client.put("minute", str(minute)).revision
     with pykvd.serve(config) as server, server.client() as client:
