@@ -130,14 +130,9 @@ class SplitBrainGuard:
             _log.warn(wait.reason, no_answer=silent, **hint_field("\n".join(silent)))
 
     def _is_lone_restore(self) -> bool:
-        is_restored = self._is_blank and not (
-            self.poller.is_fresh or self._config.force_new_cluster
-        )
-        return (
-            is_restored
-            and self._local.alone
-            and bool(self._config.join or self.poller.initial_urls())
-        )
+        is_new = self.poller.is_fresh or self._config.force_new_cluster
+        has_peers = bool(self._config.join or self.poller.initial_urls())
+        return self._is_blank and not is_new and self._local.alone and has_peers
 
     def _note_lone_restore(self) -> None:
         """Record on disk if this member was restored as a one-member cluster, though given peers.

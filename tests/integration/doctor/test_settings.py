@@ -27,11 +27,11 @@ def test_doctor_reports_unsafe_no_fsync_until_a_restart_without_it():
 def test_doctor_reports_a_feature_level_pinned_by_hold_level_until_the_flag_is_removed():
     with running(PYKVD, ["--hold-level"]) as server:
         doctor = Doctor(server)
-        assert "remove `--hold-level`" in doctor.finds("level", "held at 5 by default")["advice"]
+        assert doctor.notes("level") == ["the feature level is held at 5 by default"]
         server.stop()
         server.flags = ()
         server.start()
-        doctor.is_content("level")
+        assert doctor.notes("level") == []
 
 
 @pytest.mark.long

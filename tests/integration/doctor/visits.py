@@ -75,6 +75,11 @@ class Doctor:
         assert self.last["status"] != "ok"
         return matching(self.last)
 
+    def notes(self, check):
+        """The texts of this check's notes, which leave the status as it is."""
+        own = (each for each in self.examine()["findings"] if each["check"] == check)
+        return [each["text"] for each in own if each["severity"] == "note"]
+
     def is_content(self, check, *flags):
         """Wait until all is well, but for what the machine's load does to other checks."""
         self._wait(lambda verdict: not troubles(verdict, BY_LOAD - {check}), "ok", flags)

@@ -76,8 +76,6 @@ BY_DOCTOR = {
     "pykvd_cluster_voters",
     "pykvd_consistency_table_differs",
     "pykvd_consistency_uncompared_seconds",
-    "pykvd_feature_level",
-    "pykvd_feature_level_held",
     "pykvd_log_delay_seconds",
     "pykvd_log_dropped_lines_total",
     "pykvd_loop_cpu_wait_seconds_total",

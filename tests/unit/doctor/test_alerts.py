@@ -21,6 +21,9 @@ FOR_TEXTS = {
     "etcd_server_is_leader",
     "etcd_server_version",
     "pykvd_backup_lag_seconds",  # stands in for the restorable age of 0.2.0
+    "pykvd_expelled_member",
+    "pykvd_feature_level",
+    "pykvd_feature_level_held",
     "pykvd_peer_unreachable_seconds",
     "pykvd_peer_unresolved",
     "pykvd_store_compacting",
@@ -77,8 +80,10 @@ def metrics_in(text):
 
 
 def test_doctor_checks_and_prometheus_alert_rules_cover_the_same_problems():
-    # Metrics are open to all, so they do not tell that a cluster is unprotected.
-    assert {rule["annotations"]["check"] for rule in RULES.values()} == NAMES - {"exposure"}
+    # Metrics are open to all, so they do not tell that a cluster is unprotected. A held level is
+    # only a note.
+    alerted = {rule["annotations"]["check"] for rule in RULES.values()}
+    assert alerted == NAMES - {"exposure", "level"}
 
 
 def test_doctor_and_alert_rules_read_the_same_metrics():
@@ -120,4 +125,4 @@ def test_each_doctor_check_is_documented_and_has_an_integration_test():
     manual = (ROOT / "docs/doctor.md").read_text()
     assert set(re.findall(r"^\| `(\w+)` \|", manual, re.MULTILINE)) == NAMES
     tests = "".join(file.read_text() for file in (ROOT / "tests/integration/doctor").glob("*.py"))
-    assert set(re.findall(r'finds(?:\(|, )"(\w+)"', tests)) == NAMES
+    assert set(re.findall(r'(?:finds|notes)(?:\(|, )"(\w+)"', tests)) == NAMES
