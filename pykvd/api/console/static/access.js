@@ -1,20 +1,19 @@
 // Users and roles, and a check of what a user may do.
 
 import { act, confirm, field, PREFIX } from "./act.js";
-import { call, isDenied, session } from "./api.js";
-import { EMPTY, fromShown, prefixEnd, prefixRange, show, toBase64 } from "./bytes.js";
+import { between, call, isDenied, session } from "./api.js";
+import { EMPTY, fromShown, isEnd, prefixEnd, prefixRange, show } from "./bytes.js";
 import { button, failure, h, note, replace } from "./dom.js";
 import { View } from "./freshness.js";
 import { refill, some } from "./list.js";
 import { may, rangesOf } from "./permissions.js";
 
 const KINDS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
-const ENDLESS = (end) => end.length === 1 && end[0] === 0;
 
 /** A range in words. */
 function words([start, end]) {
   if (!end.length) return show(start);
-  if (ENDLESS(end)) return start.length <= 1 && !start[0] ? "all keys" : `${show(start)} and all later keys`;
+  if (isEnd(end)) return start.length <= 1 && !start[0] ? "all keys" : `${show(start)} and all later keys`;
   return show(prefixEnd(start)) === show(end) ? `${show(start)}*` : `${show(start)} to ${show(end)}`;
 }
 
@@ -42,7 +41,6 @@ function ask(title, fields, action, send, done) {
 const text = (more = {}) => h("input", { required: true, ...more });
 const secret = () => text({ type: "password", autocomplete: "new-password" });
 const options = (names) => names.map((name) => h("option", { value: name, "data-key": name }, name));
-const rangeOf = ([key, end]) => ({ key: toBase64(key), range_end: toBase64(end) });
 const readRole = async (role, signal) => rangesOf((await call("auth/role/get", { role }, { signal })).perm);
 
 /** Add a right to a role. The server would replace the role's right to the same keys, so both are sent together. */
@@ -56,7 +54,7 @@ function allow(name) {
     const range = all.checked || prefix.checked ? prefixRange(start) : [start, EMPTY];
     const [, , before] = allowed(await readRole(name, signal)).find(([told]) => told === words(range)) ?? [];
     const permType = before && before !== KINDS[kind.value] ? "READWRITE" : kind.value;
-    await call("auth/role/grant", { name, perm: { permType, ...rangeOf(range) } });
+    await call("auth/role/grant", { name, perm: { permType, ...between(...range) } });
     return { done: `${name} may now ${KINDS[permType]} ${words(range)}.` };
   };
   const content = [
@@ -97,7 +95,7 @@ function roleCard(name, permissions, users, admin) {
   if (name === "root") return card(name, note("may do everything"));
   const holders = `Users with this role: ${some([...users.keys()].filter((user) => users.get(user).includes(name))) || "none"}.`;
   const line = ([told, range, kinds]) => {
-    const revoke = admin && { effect: `The role may no longer ${kinds} it. ${holders}`, send: () => call("auth/role/revoke", { role: name, ...rangeOf(range) }) };
+    const revoke = admin && { effect: `The role may no longer ${kinds} it. ${holders}`, send: () => call("auth/role/revoke", { role: name, ...between(...range) }) };
     return held(told, name, [h("span", { class: "note" }, kinds), h("code", {}, told)], revoke);
   };
   const lines = allowed(permissions);

@@ -1,6 +1,6 @@
 // Calls the JSON gateway, like any other client. The token is kept only in this variable.
 
-import { after, compare, equal, fromBase64, prefixEnd, show, startsWith, toBase64 } from "./bytes.js";
+import { after, compare, equal, fromBase64, prefixRange, show, startsWith, toBase64 } from "./bytes.js";
 import { explain } from "./refusals.js";
 
 const ROOT = new URL("../v3/", document.baseURI);
@@ -343,11 +343,11 @@ export const pair = (kv) => ({
 /** Whether two pairs of a key, or nulls, are the same write. After a restore one revision may stand for another value. */
 export const isSamePair = (a, b) => (a && b ? a.modified === b.modified && a.lease === b.lease && equal(a.value, b.value) : !a && !b);
 
+/** A range of keys, as a request names it. */
+export const between = (start, end) => ({ key: toBase64(start), range_end: toBase64(end) });
+
 /** The range of all keys with a prefix; the empty one stands for all keys. */
-export const below = (prefix) => ({
-  key: toBase64(prefix.length ? prefix : new Uint8Array(1)),
-  range_end: toBase64(prefixEnd(prefix)),
-});
+export const below = (prefix) => between(...prefixRange(prefix));
 
 /** Read keys: `{pairs, count, revision}`. */
 export async function range(body, options) {

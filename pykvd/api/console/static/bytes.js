@@ -67,6 +67,8 @@ export function prefixEnd(prefix) {
   return new Uint8Array(1);
 }
 
+export const isEnd = (key) => key.length === 1 && key[0] === 0;
+
 /** The range of all keys with a prefix, as `[start, end]`; the empty prefix stands for all keys. */
 export const prefixRange = (prefix) => [prefix.length ? prefix : new Uint8Array(1), prefixEnd(prefix)];
 

@@ -7,7 +7,7 @@
 // `check()` runs after the last step, and resolves to a text about what is left undone, if anything is.
 
 import { act, paragraphs } from "./act.js";
-import { call, isSamePair, isTooLarge, isUncertain, pair } from "./api.js";
+import { between, call, isSamePair, isTooLarge, isUncertain, pair } from "./api.js";
 import { show, toBase64 } from "./bytes.js";
 import { h, note, replace } from "./dom.js";
 import { ChangedError, deleting, putting, unchanged } from "./edit.js";
@@ -51,7 +51,7 @@ function batch(steps, at, most) {
  * values that would be destroyed instead: a restored store may have other ones at the same revisions.
  */
 export async function* send({ steps, revision, ranges = [] }, writes) {
-  const untouched = ranges.map(([key, end]) => ({ key: toBase64(key), range_end: toBase64(end), target: "MOD", result: "LESS", mod_revision: revision + 1 }));
+  const untouched = ranges.map((bounds) => ({ ...between(...bounds), target: "MOD", result: "LESS", mod_revision: revision + 1 }));
   for (let [at, most] = [0, OPERATIONS]; at < steps.length; ) {
     const some = batch(steps, at, most);
     // After the first transaction our own writes may lie in the ranges.

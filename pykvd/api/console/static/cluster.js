@@ -165,7 +165,7 @@ function card({ member, status, version, build, error, ...levels }, { here, lead
   const down = whole && !status && !isAwaited;
   const quota = Number(status?.dbSizeQuota ?? 0);
   const used = Number(status?.dbSize ?? 0);
-  const name = member.name || hex(member.ID);
+  const name = maintenance.nameOf(member);
   return h(
     "section",
     { class: `card ${down ? "down" : ""}`, "data-key": member.ID, "aria-label": name },

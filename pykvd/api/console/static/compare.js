@@ -1,8 +1,8 @@
 // Lists the keys that differ between two revisions, a batch at a time.
 
 import { below, range } from "./api.js";
-import { after, compare, equal, show, toBase64 } from "./bytes.js";
-import { button, failure, h, replace } from "./dom.js";
+import { after, compare, equal, prefixRange, show, toBase64 } from "./bytes.js";
+import { button, failure, h, replace, statusLine } from "./dom.js";
 import { count, counted } from "./format.js";
 import { stretch } from "./level.js";
 import { momentOf } from "./past.js";
@@ -44,11 +44,11 @@ async function withoutRewrites(found, revisions, signal) {
 /** The keys below `prefix` that differ between `from` and `to` (0: now). */
 export function showComparison(root, prefix, { from, to, signal, query }) {
   const list = h("ul", { class: "links differences" });
-  const state = h("p", { class: "note", role: "status" });
+  const state = statusLine();
   const more = button("Continue comparing", () => read().catch(fail));
   const title = h("span", {}, `revision ${from}`);
   const bounds = below(prefix);
-  let next = prefix.length ? prefix : new Uint8Array(1);
+  let next = prefixRange(prefix)[0];
   let [seen, hits] = [0, 0];
   replace(root, h("h2", {}, "Changes between ", title, " and ", to ? `revision ${to}` : "now"), state, list);
   const fail = (error) => signal.aborted || replace(root, failure(error));

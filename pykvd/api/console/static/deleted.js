@@ -4,7 +4,7 @@ import { act, field, paragraphs } from "./act.js";
 import { below, call, isLacking } from "./api.js";
 import { equal, fromBase64, show } from "./bytes.js";
 import { send } from "./changes.js";
-import { button, failure, h, replace, since } from "./dom.js";
+import { button, failure, h, note, replace, since, statusLine } from "./dom.js";
 import { ChangedError } from "./edit.js";
 import { count, counted, time } from "./format.js";
 import { pager, some } from "./list.js";
@@ -77,13 +77,13 @@ async function readDeleted(prefix, signal, onProgress) {
 /** List the deleted keys below `prefix`, to restore a whole deletion or the ticked keys. */
 export async function showDeleted(root, prefix, { signal, query }) {
   const title = h("h2", {}, "Deleted keys");
-  const state = h("p", { class: "note", role: "status" }, "Searching …");
+  const state = statusLine("Searching …");
   replace(root, title, state);
   let all;
   try {
     all = await readDeleted(prefix, signal, (keys) => (state.textContent = `Searching … ${counted(keys, "key")}`));
   } catch (error) {
-    if (!signal.aborted) replace(root, title, failure(isLacking(error) ? { message: "This server cannot list deleted keys; pykvd can." } : error));
+    if (!signal.aborted) replace(root, title, isLacking(error) ? note("Only pykvd lists deleted keys.") : failure(error));
     return;
   }
   state.textContent = all.length ? "They can be restored until their history is compacted. A ticked key whose lease has ended comes back without one." : "No restorable keys.";

@@ -124,8 +124,11 @@ export function tell(text, offer) {
   hiding = setTimeout(() => announcer.classList.remove("shown"), offer ? 12000 : 5000);
 }
 
-/** Show an error's message. */
+/** Show an error. */
 export const failure = (error) => h("p", { class: "failure", role: "alert" }, error.message ?? String(error));
+
+/** A note that screen readers announce when it changes. */
+export const statusLine = (text) => h("p", { class: "note", role: "status" }, text);
 
 export const note = (...content) => h("p", { class: "note" }, content);
 

@@ -17,9 +17,7 @@ export const unchanged = (key, modified) => ({
   mod_revision: modified,
 });
 
-export const putting = (key, value, more = {}) => ({
-  request_put: { key: toBase64(key), value: toBase64(value), ...more },
-});
+export const putting = (key, value, more) => ({ request_put: { key: toBase64(key), value: toBase64(value), ...more } });
 
 export const deleting = (key) => ({ request_delete_range: { key: toBase64(key) } });
 

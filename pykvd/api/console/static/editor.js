@@ -34,7 +34,6 @@ export function editor(bytes, name) {
   syntax.value = isText ? languageOf(area.value, name) : "Hex";
   // A value keeps its syntax while it is edited; that of plain text follows what is typed.
   let fixed = syntax.value !== "Text";
-  const language = () => syntax.value;
   const read = () => (isText ? fromText(lineEnds.restore()) : fromHex(area.value));
   const format = button("Format", () => {
     if (!jsonFault(area.value)) area.value = formatJson(area.value);
@@ -69,14 +68,14 @@ export function editor(bytes, name) {
   async function look() {
     const typed = area.value;
     if (!fixed) syntax.value = languageOf(typed);
-    const used = language();
+    const used = syntax.value;
     const live = typed.length <= LIVE_MAX && typed !== "" && used !== "Text";
     format.hidden = used !== "JSON";
     // The line end gives a last, empty line its height.
     copy.replaceChildren(...(live ? [highlight(typed, used), "\n"] : []));
     copy.scrollTop = area.scrollTop;
     const fault = live ? await faultOf(typed, used) : "";
-    if (typed !== area.value || used !== language()) return;
+    if (typed !== area.value || used !== syntax.value) return;
     state.className = fault ? "failure" : "note";
     state.textContent = fault || (live && isText ? `Valid ${used}` : "");
   }
@@ -89,7 +88,7 @@ export function editor(bytes, name) {
     /** What the review must explain because the saved text will differ from the typed one, if anything. */
     remark: () => lineEnds.hasJoinedEnds() && "A CR now stands right before an LF. Both are kept, but they read as one line end, so the empty line between them is not shown.",
     /** Resolves to the syntax error that must be confirmed before the value is saved, if any. */
-    doubt: () => faultOf(area.value, language()),
+    doubt: () => faultOf(area.value, syntax.value),
     /** The bytes; null if the text is not valid hexadecimal. */
     read,
   };

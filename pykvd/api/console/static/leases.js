@@ -1,7 +1,7 @@
 // Leases with their keys and jobs; locks, semaphores and elections with their holders and waiters.
 
 import { act, paragraphs } from "./act.js";
-import { call, isDenied, isFinal, keysWithLeases, times } from "./api.js";
+import { between, call, isDenied, isFinal, keysWithLeases, times } from "./api.js";
 import { after, compare, EMPTY, equal, fromBase64, fromText, prefixEnd, show, toBase64, toText } from "./bytes.js";
 import { button, failure, h, note, replace, since, table } from "./dom.js";
 import { count, counted, hex, seconds } from "./format.js";
@@ -53,7 +53,7 @@ async function leasesOfKeys(prefix, signal) {
   let ranges = [...readableBelow(await permissions(), prefix)];
   for (let left = SCANNED; ranges.length && left > 0; ) {
     const [start, end] = ranges.shift();
-    const { pairs, count: inRange } = await keysWithLeases({ key: toBase64(start), range_end: toBase64(end), limit: PAGE }, { signal });
+    const { pairs, count: inRange } = await keysWithLeases({ ...between(start, end), limit: PAGE }, { signal });
     for (const { key, lease } of pairs) {
       if (lease !== "0") (keys.get(lease) ?? keys.set(lease, []).get(lease)).push(key);
     }

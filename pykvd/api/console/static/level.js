@@ -2,7 +2,7 @@
 // etcd the page reads keys and skips the contents of each folder.
 
 import { below, call, isLacking, keysWithLeases, range } from "./api.js";
-import { after, compare, equal, fromBase64, prefixEnd, startsWith, toBase64 } from "./bytes.js";
+import { after, compare, equal, fromBase64, isEnd, prefixEnd, startsWith, toBase64 } from "./bytes.js";
 
 export const ROWS = 100;
 const KEYS = 100;
@@ -67,8 +67,6 @@ async function read(start, range_end, size, revision, signal) {
     start = part.next;
   }
 }
-
-const isEnd = (key) => key.length === 1 && key[0] === 0;
 
 /** Have the server list a page. If it cannot, throws an error that `isLacking` recognises. */
 async function list(prefix, { separator, from, revision, signal }) {

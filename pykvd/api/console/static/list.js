@@ -1,5 +1,4 @@
-// What all lists share: pages that tell how many of how many they show, and a refresh that keeps
-// the focus and selected text.
+// What all lists share: pages with a total, and a refresh that keeps the focus and selected text.
 
 import { button, h, listen } from "./dom.js";
 import { count, counted } from "./format.js";
@@ -14,7 +13,6 @@ function update(old, fresh) {
   }
   for (const name of old.getAttributeNames()) if (!fresh.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
-  if (old.nodeName === "METER") old.value = fresh.value;
   for (const [type, listener] of Object.entries(fresh.listeners ?? {})) listen(old, type, listener);
   refill(old, [...fresh.childNodes]);
 }

@@ -1,6 +1,6 @@
 // The keys below a prefix as a table, a page at a time, with a search in their values.
 
-import { below, range, times } from "./api.js";
+import { below, between, range, times } from "./api.js";
 import { after, compare, fromAddress, prefixRange, show, startsWith, toAddress, toBase64 } from "./bytes.js";
 import { button, failure, h, icon, replace, since, table, waiting } from "./dom.js";
 import { counted, hex, size } from "./format.js";
@@ -120,7 +120,7 @@ export function showListing(root, route, { go, signal, onCount }) {
     const counting = (bounds) => range({ ...bounds, count_only: true, revision: found.revision }, options).then((reply) => reply.count);
     const [total, before, known] = await Promise.all([
       counting(below(prefix)),
-      found.from ? counting({ key: toBase64(start), range_end: toBase64(found.from) }) : 0,
+      found.from ? counting(between(start, found.from)) : 0,
       times(found.rows.map((row) => row.modified)),
     ]);
     attempt.throwIfAborted();

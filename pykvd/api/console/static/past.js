@@ -2,12 +2,12 @@
 
 import { call, isLacking, isOutOfRange, range, times } from "./api.js";
 import { equal, show, toBase64 } from "./bytes.js";
-import { button, failure, h, note, once, replace, since } from "./dom.js";
+import { button, failure, h, note, once, replace, since, statusLine } from "./dom.js";
 import { restore } from "./edit.js";
 import { counted, time } from "./format.js";
 import { may, permissions } from "./permissions.js";
 import { addressOf } from "./route.js";
-import { pairDiff, views } from "./value.js";
+import { pairDiff } from "./value.js";
 
 const PAGE = 50;
 
@@ -61,7 +61,7 @@ async function stateAfter(key, change, compacted) {
 export function showHistory(root, key, { chosen, signal, choose }) {
   const list = h("ul", { role: "listbox", class: "timeline", "aria-label": "Changes", tabindex: 0 });
   const detail = h("div", { class: "detail" });
-  const state = h("p", { class: "note", role: "status" });
+  const state = statusLine();
   const restored = h("div");
   const more = button("Older changes", () => read().catch(fail), { hidden: true });
   const newer = h("a", { href: addressOf(key, false, { tab: "history" }), hidden: true }, "Show the newer changes");
@@ -119,7 +119,7 @@ export function showHistory(root, key, { chosen, signal, choose }) {
     const restores = after && !(newest && equal(newest.value, after.value)) && may(allowed, "write", key);
     const titles = [before, after].map((pair) => (pair ? `Revision ${pair.modified}` : "Nothing"));
     const isCut = !all[at + 1] && after?.version !== 1;
-    const shown = isCut ? [note("Earlier changes are compacted."), after && (await Object.values(views(after.value))[0]())] : pairDiff(before, after, titles);
+    const shown = isCut ? [note("Earlier changes are compacted."), after && pairDiff(null, { value: after.value }, ["Not known", titles[1]])] : pairDiff(before, after, titles);
     if (signal.aborted || list.children[at].ariaSelected !== "true") return;
     replace(
       detail,

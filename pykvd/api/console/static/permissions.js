@@ -2,7 +2,7 @@
 // The server still enforces the permissions.
 
 import { call, session } from "./api.js";
-import { after, compare, equal, fromBase64, prefixRange, startsWith } from "./bytes.js";
+import { after, compare, EMPTY, equal, fromBase64, isEnd, prefixRange, startsWith } from "./bytes.js";
 
 const ALL = { root: true, read: [], write: [] };
 const NO_SUCH_USER = "etcdserver: user name not found";
@@ -14,14 +14,12 @@ for (const event of ["revoked", "interrupted", "hashchange"]) addEventListener(e
 // The server announces no new rights. A failure here is left to the page's own reads to report.
 setInterval(() => session.user && !session.isAsking && !document.hidden && readPermissions({ inBackground: true, waits: false }).catch(() => {}), POLL_MS);
 
-const ending = (end) => end.length === 1 && end[0] === 0;
-
 const covers = (ranges, start, end) =>
   ranges.some(([from, to]) => {
     if (!to.length) return !end.length && compare(from, start) === 0;
     if (compare(from, start) > 0) return false;
-    if (ending(to)) return true;
-    return end.length ? !ending(end) && compare(end, to) <= 0 : compare(start, to) < 0;
+    if (isEnd(to)) return true;
+    return end.length ? !isEnd(end) && compare(end, to) <= 0 : compare(start, to) < 0;
   });
 
 /** The ranges of a role, by what they allow. */
@@ -82,8 +80,8 @@ export function readable({ read }) {
 export function readableBelow({ root, read }, prefix) {
   const whole = prefixRange(prefix);
   if (root) return [whole];
-  const before = (key, end) => ending(end) || compare(key, end) < 0;
-  const endsFirst = (a, b) => !ending(a) && before(a, b);
+  const before = (key, end) => isEnd(end) || compare(key, end) < 0;
+  const endsFirst = (a, b) => !isEnd(a) && before(a, b);
   const found = [];
   for (const [from, to] of read.toSorted(([a], [b]) => compare(a, b))) {
     const start = compare(from, whole[0]) > 0 ? from : whole[0];
@@ -97,6 +95,4 @@ export function readableBelow({ root, read }, prefix) {
   return found;
 }
 
-const NONE = new Uint8Array();
-
-export const may = (allowed, kind, start, end = NONE) => allowed.root || covers(allowed[kind], start, end);
+export const may = (allowed, kind, start, end = EMPTY) => allowed.root || covers(allowed[kind], start, end);

@@ -1,6 +1,6 @@
 // Reads the keys of a range, or single keys, in requests of a bounded size.
 
-import { call, isTooLarge, pair, range } from "./api.js";
+import { between, call, isTooLarge, pair, range } from "./api.js";
 import { after, toBase64 } from "./bytes.js";
 
 const FIRST = 8;
@@ -24,7 +24,7 @@ export async function* scan([start, end], { revision = 0, reverse = false, wante
   for (let limit = FIRST; wanted > 0; ) {
     let found;
     try {
-      found = await range({ key: toBase64(start), range_end: toBase64(end), limit: Math.min(limit, wanted), revision, ...order }, { signal });
+      found = await range({ ...between(start, end), limit: Math.min(limit, wanted), revision, ...order }, { signal });
     } catch (error) {
       if (!isTooLarge(error) || limit === 1) throw error;
       limit = 1;

@@ -1,8 +1,8 @@
 // Finds keys: those that begin with a text at once, those that contain it by scanning in batches.
 
-import { range } from "./api.js";
-import { after, show, toBase64, toText } from "./bytes.js";
-import { button, failure, h, replace } from "./dom.js";
+import { between, range } from "./api.js";
+import { after, show, toText } from "./bytes.js";
+import { button, failure, h, replace, statusLine } from "./dom.js";
 import { count, counted } from "./format.js";
 import { permissions, readableBelow } from "./permissions.js";
 import { addressOf } from "./route.js";
@@ -14,7 +14,7 @@ const ENOUGH = 100;
 
 const link = (key, query) => h("li", {}, h("a", { href: addressOf(key, false, query) }, show(key)));
 
-const keys = ([start, end], limit, revision, signal) => range({ key: toBase64(start), range_end: toBase64(end), limit, keys_only: true, revision }, { signal });
+const keys = (bounds, limit, revision, signal) => range({ ...between(...bounds), limit, keys_only: true, revision }, { signal });
 
 /** Fill `root` with the keys that begin with `text`, and those below `within` that contain it. Resolves when the first is known. */
 export async function search(root, text, { within, revision, signal, query }) {
@@ -45,7 +45,7 @@ async function beginning(root, text, revision, signal, query) {
 
 async function holding(root, text, within, revision, signal, query) {
   const needle = toText(text).toLowerCase();
-  const state = h("p", { class: "note", role: "status" });
+  const state = statusLine();
   const list = h("ul", { class: "links" });
   const more = button("Continue searching", () => read().catch((error) => signal.aborted || replace(root, failure(error))));
   const stop = button("Stop", () => stop.remove());

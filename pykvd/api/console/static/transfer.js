@@ -1,7 +1,7 @@
 // Rename, copy, upload, export and import: what each asks for, and the plan that it makes.
 
 import { act, field, paragraphs } from "./act.js";
-import { range } from "./api.js";
+import { between, range } from "./api.js";
 import { after, compare, concat, endsWith, equal, fromText, prefixRange, show, startsWith, toBase64, typable } from "./bytes.js";
 import { change } from "./changes.js";
 import { download, h, replace } from "./dom.js";
@@ -38,7 +38,7 @@ async function current(keys, signal) {
   // Reading a range takes far fewer requests, unless it holds many other keys.
   const sorted = keys.toSorted(compare);
   const span = [sorted[0], after(sorted.at(-1))];
-  const counting = range({ key: toBase64(span[0]), range_end: toBase64(span[1]), count_only: true }, { signal });
+  const counting = range({ ...between(...span), count_only: true }, { signal });
   if (await counting.then(({ count: held }) => held <= keys.length, () => false)) {
     const wanted = new Set(keys.map(toBase64));
     return byKey((await readAll(span, signal)).pairs.filter(({ key }) => wanted.has(toBase64(key))));
@@ -58,8 +58,8 @@ async function writing(wanted, signal) {
 }
 
 /** Name the keys that other clients have written into a range while it was renamed to `targets`. */
-async function leftBehind([start, end], targets) {
-  const { pairs } = await range({ key: toBase64(start), range_end: toBase64(end), keys_only: true, limit: 2 * KEYS_MAX });
+async function leftBehind(source, targets) {
+  const { pairs } = await range({ ...between(...source), keys_only: true, limit: 2 * KEYS_MAX });
   const own = new Set(targets.map(toBase64));
   const names = pairs.filter(({ key }) => !own.has(toBase64(key))).map(({ key }) => show(key));
   return names.length > 0 && `Written meanwhile, and still under the old name: ${some(names)}. Stop the client that writes there, and rename again.`;

@@ -37,7 +37,7 @@ const isStructured = (text) => /^\s*[[{]/.test(text) && !jsonFault(text);
 const BINARY = /[\0-\x08\x0e-\x1f\x7f]/;
 const INVISIBLE = /(?![\t\n\r])[\p{Cc}\p{Cf}]/gu;
 
-/** Two different values side by side: in hexadecimal if text would hide bytes. JSON is formatted, unless that would hide a carriage return or the whole difference. */
+/** Two values side by side, in hexadecimal if text would hide bytes. JSON is formatted, unless that would hide a CR or the whole difference. */
 function valueDiff(before, after, titles) {
   const texts = [before, after].map(toText);
   const isBinary = texts.some((text) => text === null || BINARY.test(text));

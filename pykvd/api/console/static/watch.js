@@ -1,9 +1,9 @@
 // Any prefix as a live table of changes. A log cannot be read again like other views: after a break it
 // continues if the store still has its history, and otherwise a row marks the gap.
 
-import { contact, isDenied, isOutOfRange, isSamePair, pair, range, session, streamWatch } from "./api.js";
+import { between, contact, isDenied, isOutOfRange, isSamePair, pair, range, session, streamWatch } from "./api.js";
 import { equal, fromText, prefixRange, show, startsWith, toAddress, toBase64, typable } from "./bytes.js";
-import { button, failure, h, replace, table } from "./dom.js";
+import { button, failure, h, replace, statusLine, table } from "./dom.js";
 import { count, counted, exact, time } from "./format.js";
 import { expectConfirmation, View } from "./freshness.js";
 import { refill } from "./list.js";
@@ -53,7 +53,7 @@ export function mount(root, route, { go }) {
   let paused = false;
   const held = [];
   let view = null;
-  const state = h("p", { class: "note", role: "status" });
+  const state = statusLine();
   const limits = h("p", { class: "note limits" });
   const changes = h("div", {});
   const foot = h("tfoot", {});
@@ -131,7 +131,7 @@ export function mount(root, route, { go }) {
     const links = readable(allowed).map(({ path }) => h("a", { href: `#/watch/${toAddress(path)}` }, show(path)));
     const text = ranges.length ? "Only the keys that your roles let you read are shown." : "Your roles do not let you read these keys.";
     replace(limits, !may(allowed, "read", ...prefixRange(route.path)) && [text, links.length > 0 && [" You can watch:", links]]);
-    return ranges.map(([key, end]) => ({ key: toBase64(key), range_end: toBase64(end) }));
+    return ranges.map((bounds) => between(...bounds));
   }
 
   /** Start from the present if the store is not the one whose changes the table has. */
