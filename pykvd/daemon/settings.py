@@ -20,7 +20,7 @@ from pykvd.common.sockets.hostport import join_host_port
 from pykvd.common.version import VERSION
 from pykvd.config import URL, Config, ConfigError, FeatureGates
 from pykvd.config.gates import FEATURE_GATES
-from pykvd.config.options import Unset
+from pykvd.config.options import Unset, UnsetText
 from pykvd.config.paths import with_absolute_paths
 from pykvd.config.urls import parse_address
 from pykvd.daemon.changes import CLUSTER
@@ -46,7 +46,9 @@ def settings_of(config: Config) -> Settings:
             "force_new_cluster would repeat at every start: make an empty file named "
             "force-new-cluster in the directory instead"
         )
-    values = vars(with_absolute_paths(config))
+    values = dict(vars(with_absolute_paths(config)))
+    # An empty text asks for the default retention, which has no other spelling.
+    values["auto_compaction_retention"] = config.auto_compaction_retention or UnsetText()
     return {
         field.name: _to_json(values[field.name])
         for field in fields(config)

@@ -2,6 +2,7 @@
 
 import contextlib
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 import pytest
 
@@ -39,7 +40,7 @@ def test_an_explicit_compaction_retention_can_cause_nospace_which_clears_once_it
             overwrite(db, 5000)
         assert db.get("state", revision=2)
     db.wait_stopped()
-    with pykvd.open(path, pykvd.Config(quota_backend_bytes=QUOTA)) as db:
+    with pykvd.open(path, replace(config, auto_compaction_retention="")) as db:
         wait_until(lambda: not db.maintenance.alarms(), "the alarm's end", pause=0.05)
         overwrite(db, 1)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-from dataclasses import make_dataclass
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -22,7 +21,6 @@ WRONG: list[object] = [
     b"\xff", "\ud800", "", "x", [], ["x"], [5], (), {},
 ]  # fmt: skip
 OTHERS = {
-    "model": make_dataclass("Model", []),
     "prefix": "end",
     "ignore_value": "value",
     "ignore_lease": "lease",

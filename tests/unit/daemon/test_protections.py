@@ -55,6 +55,7 @@ def test_protections_that_a_config_omits_are_kept_with_a_warning(opened, last, c
         (BACKUPS, replace(Config(backup_to="s3://b/p"), backup_to=""), {}),
         (TLS, Config(cert_file="", client_cert_auth=False, require_auth=False), {}),
         ({"auto_tls": True}, Config(cert_file="/c"), {"cert_file": "/c"}),
+        (HISTORY, Config(auto_compaction_retention=""), {}),
         # Not 24 revisions.
         (HISTORY, Config(auto_compaction_retention="24"), {"auto_compaction_retention": "24"}),
     ],
