@@ -18,10 +18,8 @@ from tests.integration.docs.production import (
     hosts,  # noqa: F401
     scripts,
 )
-from tests.integration.docs.samples import sample
 
 SAVE, RESTORE, GRANT_ALL = scripts("moving.md")
-GRANT_QUEUES = sample("queues.md", "grant-permission")
 
 APPLICATION = """/opt/pykvd/bin/python - <<'END'
 import contextlib, pykvd
@@ -75,9 +73,6 @@ def test_the_move_from_a_directory_to_a_cluster_keeps_expiries_delays_and_attemp
     with client(hosts, NAMES[1], folder(hosts, "users/shop")) as shop:
         check_data(shop.namespace("/shop/"))
         old = shop.queue("/shop/queues/old")
-        with pytest.raises(errors.PermissionDenied):
-            old.counts()
-        hosts.run(GRANT_QUEUES)
         assert old.counts().delayed == 1
         with pytest.raises(errors.QueueEmpty), old.claim(blocking=False):
             pass

@@ -144,7 +144,7 @@ def test_a_queue_claim_times_out_if_the_queue_is_empty_or_all_items_are_claimed(
         if is_claimed:
             queue.put("job")
             stack.enter_context(queue.claim())
-        with pytest.raises(TimeoutError, match="work on$" if is_claimed else "in time$"):
+        with pytest.raises(TimeoutError, match="nor delayed$" if is_claimed else "in time$"):
             stack.enter_context(queue.claim(timeout=0.05))
 
 
