@@ -53,6 +53,7 @@ def test_repeated_campaign_calls_do_not_restart_an_election_in_progress(
 ) -> None:
     """An embedded cluster calls every few milliseconds until its members serve."""
     with Script(pre_vote=pre_vote) as script:
+        script.run(ELECTION_SECONDS)  # until all logs are equal, so that any member can win
         for process in script.members:
             process.crash()
         script.world.plan.disk.sync = SLOW
