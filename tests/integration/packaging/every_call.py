@@ -129,6 +129,7 @@ def use_queues(make_queue, client, *priority):
     client.txn().then(claimed.put_operation("job", *priority)).commit()
     with (claim := claimed.claim()):
         assert client.txn().when(claim.held()).commit()
+        claim.progress("half")
         claim.give_back()
 
     def fail():
