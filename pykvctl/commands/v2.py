@@ -5,19 +5,21 @@ directories, `/` separates names here. Texts and exit statuses are those of the 
 """
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from pykvctl.commands.put import check_ttl, read_value
 from pykvctl.connection.cluster import fall_back
 from pykvctl.connection.paging import Pages
-from pykvctl.connection.ranges import prefix_end
+from pykvctl.connection.ranges import key_range, prefix_end
 from pykvctl.errors import ExitCode, ReportedError, RequestError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvd.client.inputs.requests import set_ttl
-from pykvd.common.etcd.methods import TXN
+from pykvd.client.services.listing import Listing
+from pykvd.common.etcd.methods import RANGE, TXN
 from pykvd.common.flags.values import BOOL, INT, LIST, SECONDS, STRING, Option
+from pykvd.common.gotext.quoting import visible
 from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -243,7 +245,7 @@ def _is_directory(session: Session, key: bytes) -> bool:
     return next(iter(pages), None) is not None
 
 
-@command("ls", usage="ls [options] [key]", short_help="v2: lists keys", params=[PEERS])
+@command("ls", usage="ls [options] [key]", short_help="Lists one level of keys", params=[PEERS])
 @flag("--sort", type=BOOL, default=False, help="Ignored: keys are always sorted")
 @flag("-r", "--recursive", type=BOOL, default=False, help="List all levels")
 @flag("-p", "mark", type=BOOL, default=False, help="Append a slash to names with keys below")
@@ -262,11 +264,9 @@ def list_keys(
     key = os.fsencode(args[0]) if args else b""
 
     def write_names(client: "Client", *, serializable: bool) -> None:
-        def read(bounds: tuple[bytes, bytes]) -> Pages:
-            limits = {"keys_only": True, "serializable": serializable}
-            return Pages(client, bounds, session.timeout_s, **limits)
-
-        names = _list(session, read, key, deep=recursive, mark=mark)
+        names = _list(session, client, key, deep=recursive, mark=mark, serializable=serializable)
+        if session.streams.stdout.isatty():
+            names = [visible(name.decode("utf-8", "surrogateescape")).encode() for name in names]
         session.streams.write(b"".join(name + b"\n" for name in names))
 
     try:
@@ -277,17 +277,20 @@ def list_keys(
 
 
 def _list(
-    session: Session,
-    read: Callable[[tuple[bytes, bytes]], Pages],
-    key: bytes,
-    *,
-    deep: bool,
-    mark: bool,
+    session: Session, client: "Client", key: bytes, *, deep: bool, mark: bool, serializable: bool
 ) -> list[bytes]:
     """The names below a key, or the key itself if there are none."""
+
+    def read(bounds: tuple[bytes, bytes]) -> Pages:
+        return Pages(client, bounds, session.timeout_s, keys_only=True, serializable=serializable)
+
     base = _base(key)
-    pages = read((base or b"\0", prefix_end(base)))
-    names = list(names_below((pair.key for pair in pages), base, deep=deep, mark=mark))
+    keys: Iterable[bytes]
+    if deep:
+        keys = (pair.key for pair in read(key_range(base, prefix=True)))
+    else:
+        keys = _children(client, Listing(base, serializable=serializable), session.timeout_s)
+    names = list(names_below(keys, base, deep=deep, mark=mark))
     if names or not base:
         return names
     own = read((key, b""))
@@ -296,7 +299,18 @@ def _list(
     return [key]
 
 
-def names_below(keys: Iterator[bytes], base: bytes, *, deep: bool, mark: bool) -> Iterator[bytes]:
+def _children(client: "Client", listing: Listing, timeout_s: float) -> list[bytes]:
+    """Read the pages of a listing, all at one revision."""
+    request = listing.request
+    while True:
+        page = client.unary(RANGE, request, timeout_s)
+        request.revision = request.revision or page.header.revision
+        listing.add([pair.key for pair in page.kvs])
+        if not (page.more and page.kvs):
+            return listing.children
+
+
+def names_below(keys: Iterable[bytes], base: bytes, *, deep: bool, mark: bool) -> Iterator[bytes]:
     """Yield each distinct path below `base`; with `mark`, paths with children end with a slash."""
     seen: set[bytes] = set()
     for key in keys:

@@ -38,6 +38,7 @@ CATALOG: dict[str, CatalogEntry] = {
     "watch": CatalogEntry(
         KEYS, "pykvctl watch /app/ --prefix -- sh -c 'echo $ETCD_WATCH_KEY changed'"
     ),
+    "ls": CatalogEntry(KEYS, "pykvctl ls /app -p"),
     "tree": CatalogEntry(KEYS, "pykvctl tree /registry/ --depth 2"),
     "export": CatalogEntry(KEYS, "pykvctl export /app/ app.yaml"),
     "import": CatalogEntry(KEYS, "pykvctl import app.yaml /app/ --prune --dry-run"),
@@ -148,7 +149,6 @@ CATALOG: dict[str, CatalogEntry] = {
     "mk": CatalogEntry(V2, "pykvctl mk os linux"),
     "update": CatalogEntry(V2, "pykvctl update os bsd"),
     "rm": CatalogEntry(V2, "pykvctl rm os"),
-    "ls": CatalogEntry(V2, "pykvctl ls /app --recursive"),
     "cluster-health": CatalogEntry(V2, "pykvctl cluster-health"),
     "mkdir": CatalogEntry(V2, "pykvctl put a/b/c VALUE", hidden=True),
     "setdir": CatalogEntry(V2, "pykvctl put a/b/c VALUE", hidden=True),

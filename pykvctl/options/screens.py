@@ -13,7 +13,7 @@ from pykvd.common.flags.screen import HelpScreen
 
 #: The commands that the short help on a terminal lists, grouped by task.
 COMMON = {
-    "Read and write": ("get", "put", "del", "watch", "txn", "tree"),
+    "Read and write": ("get", "put", "del", "watch", "txn", "ls", "tree"),
     "Look back, undo": ("history", "diff", "undo", "revert"),
     "Save and load": ("export", "import", "snapshot save", "snapshot restore"),
     "Coordinate": ("lock", "elect", "lease grant"),

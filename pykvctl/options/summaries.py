@@ -51,7 +51,7 @@ SUMMARIES = {
     "lease revoke": "Revokes leases",
     "lease timetolive": "Get lease information",
     "lock": "Acquires a named lock",
-    "ls": "v2: lists keys",
+    "ls": "Lists one level of keys",
     "make-mirror": "Makes a mirror at the destination etcd cluster",
     "member add": "Adds a member into the cluster",
     "member leave": "Removes the member at the endpoint from the cluster",

@@ -13,6 +13,7 @@ from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.steps import Pause, mapped
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import advice, expiring, rescue_reports, surveying
+from pykvd.client.services.listing import LARGEST_PAGE, Listing
 from pykvd.client.services.paging import advance_page
 from pykvd.client.values import (
     Alarm,
@@ -143,6 +144,24 @@ class Scan:
                     raise
                 if seconds:
                     yield Pause(seconds)
+
+
+def children(engine: Engine, prefix: arguments.Data, timeout: Duration | None) -> Plan[list[bytes]]:
+    """List one level below a prefix, all at one revision."""
+    parent = arguments.data("prefix", prefix)
+    if parent and not parent.endswith(b"/"):
+        parent += b"/"
+    listing = Listing(parent)
+    # Both share one request: the scan sets its revision, and the listing where it goes on.
+    scan = Scan(engine, listing.request, LARGEST_PAGE, timeout)
+
+    def plan() -> Plan[list[bytes]]:
+        while not scan.done:
+            page = yield from scan.page()
+            listing.add([each.key for each in page])
+        return [child for child in listing.children if child != parent]
+
+    return plan()
 
 
 # Cluster.

@@ -341,6 +341,19 @@ class Client:
         self._runner.check()
         return ScanIterator(self._runner, calls.Scan(self._engine, request, page_size, timeout))
 
+    def children(self, prefix: Data = "", *, timeout: Duration | None = None) -> list[bytes]:
+        """One level below `prefix`, like the entries of a directory: `[b"app/a", b"app/db/"]`.
+
+        An entry is a whole key, or ends with a slash and stands for all keys that begin so. Those
+        are skipped, not read. The entries are sorted, and all as of one revision.
+
+        Args:
+            prefix: `app` and `app/` mean the same; empty for the top level.
+            timeout: seconds for each request.
+
+        """
+        return self._runner.run(calls.children(self._engine, prefix, timeout))
+
     def put(
         self,
         key: Data,

@@ -136,6 +136,7 @@ CALLS: dict[str, Callable[[Client], Any]] = {
     "get": lambda client: client.get("k"),
     "put": lambda client: client.put("k", "v"),
     "txn": lambda client: client.txn().commit(),
+    "children": lambda client: client.children("k"),
     "scan": lambda client: list(client.scan("k", prefix=True)),
     "watch": lambda client: client.watch("k", timeout=0.5, patience=0.5).get(timeout=0.5),
     "lease": lambda client: client.lease(10),

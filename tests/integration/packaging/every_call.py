@@ -51,6 +51,7 @@ def use_keys(client):
     assert client.ttl("c") > 600
     assert client.increment("a") == 2
     assert len(client.get_many(["a", "b"])) == client.count("a", "c") == 2
+    assert client.children("nothing") == []
     assert list(client.scan("a", "c")) == client.range("a", "c").kvs
     scan = client.scan("a", "c")
     (scan.aclose if KIND == "async" else scan.close)()

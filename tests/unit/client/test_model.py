@@ -23,7 +23,7 @@ from tests.unit.client.simulated.recipes.queues import Clear, Getting
 NO_RECIPES = {
     *("get", "get_text", "get_json", "range", "count", "scan", "put", "put_json", "increment"),
     *("delete", "txn", "compact", "lease", "existing_lease", "leases"),
-    *("put_if_absent", "touch", "ttl", "get_many", "history", "revert", "revision_at"),
+    *("put_if_absent", "touch", "ttl", "get_many", "children", "history", "revert", "revision_at"),
     *("from_env", "namespace", "close", "closed", "endpoints", "sync_endpoints"),
 }
 """The clients' plain calls. Whatever waits for others or keeps state between calls is a recipe."""

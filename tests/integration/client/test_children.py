@@ -1,0 +1,66 @@
+"""`children` and `pykvctl ls` list one level, and skip what lies deeper."""
+
+import pytest
+
+from pykvd.client.services.listing import Listing
+from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.terminals import on_pty
+
+
+def ls(server, *words):
+    out, err, status = run_cli(["--endpoints", server.endpoint, "ls", *words], {})
+    assert (err, status) == (b"", 0)
+    return out.splitlines()
+
+
+def test_children_are_the_keys_and_the_prefixes_of_one_level(client, name):
+    view = client.namespace(name)
+    keys = ["app", "app-prod/x", "app/", "app/a", "app/a!", "app/a/1", "app/a/2/3", "app/a0"]
+    view.put_many(dict.fromkeys([*keys, "app/b/", b"app/\xff/\xff", "/rooted/x"], ""))
+    level = [b"app/a", b"app/a!", b"app/a/", b"app/a0", b"app/b/", b"app/\xff/"]
+    assert view.children("app/") == view.children(b"app") == level
+    assert client.children(f"{name}app") == [name.encode() + each for each in level]
+    assert view.children() == [b"/rooted/", b"app", b"app-prod/", b"app/"]
+    assert view.children("/") == [b"/rooted/"]
+    assert view.children("app/a0") == view.children("app/b/") == view.children("absent") == []
+    with pytest.raises(TypeError, match="prefix: expected str or bytes"):
+        view.children(None)
+
+
+def test_a_listing_skips_the_keys_below_each_child(client, server, name, monkeypatch):
+    view = client.namespace(name)
+    deep = [f"{child}/{number}" for child in "az" for number in range(1000)]
+    flat = [f"a0{number:03}" for number in range(200)]
+    view.put_many(dict.fromkeys([*deep[:1000], *flat], ""))
+    view.put_many(dict.fromkeys((f"deep/{key}" for key in deep), ""))
+    assert view.children() == [b"a/", *map(str.encode, flat), b"deep/"]
+
+    read = []
+    add = Listing.add
+    monkeypatch.setattr(Listing, "add", lambda self, keys: (read.extend(keys), add(self, keys)))
+    assert view.children("deep") == [b"deep/a/", b"deep/z/"]
+    assert ls(server, "-p", f"{name}deep") == [f"{name}deep/{each}/".encode() for each in "az"]
+    assert len(read) < len(deep) / 5
+
+
+def test_all_pages_of_a_listing_are_of_one_revision(client, server, name, monkeypatch):
+    client.put_many({f"{name}a/{number}": "" for number in range(100)})
+    add = Listing.add
+
+    def write_between_pages(self, keys):
+        add(self, keys)
+        run_cli(["--endpoints", server.endpoint, "put", f"{name}late", "1"], {})
+
+    monkeypatch.setattr(Listing, "add", write_between_pages)
+    assert client.children(name) == [f"{name}a/".encode()]
+    client.delete(f"{name}late")
+    assert ls(server, name) == [f"{name}a".encode()]
+
+
+def test_ls_escapes_control_characters_only_on_a_terminal(client, server):
+    key = "odd/é\x1b[2J\x9b".encode() + b"\xff"
+    client.put(key, "")
+    assert ls(server, "odd") == [key]
+    for flags in ([], ["-r"]):
+        shown = on_pty(["--endpoints", server.endpoint, "ls", "odd", *flags], {})
+        assert shown.decode() == "odd/é\\x1b[2J\\u009b\\xff\r\n"
