@@ -115,7 +115,7 @@ PAGES = {
 #: Names without an underscore that only pykvd and pytest use, as a regular expression.
 INTERNAL = r"""(?x)
     [A-Z] | pytest_\w+ | \w+\.of
-    | check_place | commit | decode | from_status | parse_age | previous | quick | reads_only
+    | check_minutes | check_place | commit | decode | from_status | parse_age | previous | quick | reads_only
     | txn_result
     | (Async)?(Watch|Mirror|Settings|Registration)\.start
     | Server\.(network|workers)_type | Times\.keepalive
