@@ -47,7 +47,9 @@ def main(number, scratch):
             expected = {
                 "archived": archived,
                 "revision": pairs.revision,
-                "keys": {e.key.decode(): [e.value.decode(), e.mod_revision, e.lease] for e in pairs},
+                "keys": {
+                    e.key.decode(): [e.value.decode(), e.mod_revision, e.lease] for e in pairs
+                },
             }
         time.sleep(0.1)
         for member in cluster:
