@@ -115,8 +115,8 @@ PAGES = {
 #: Names without an underscore that only pykvd and pytest use, as a regular expression.
 INTERNAL = r"""(?x)
     [A-Z] | pytest_\w+ | \w+\.of
-    | check_minutes | check_place | commit | decode | from_status | parse_age | previous | quick | reads_only
-    | txn_result
+    | check_minutes | check_place | commit | decode | from_status | parse_age | previous | quick
+    | reads_only | txn_result
     | (Async)?(Watch|Mirror|Settings|Registration)\.start
     | Server\.(network|workers)_type | Times\.keepalive
     | GrpcProxy\.(cache|listener|namespace|watches) | Forwarder\.(connected|forget)
