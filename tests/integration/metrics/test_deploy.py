@@ -65,6 +65,7 @@ CONSTANT = {
     "pykvd_certificate_expiry_timestamp_seconds",
     "process_start_time_seconds",
     "pykvd_setting_info",
+    "pykvd_store_skipped_revisions",  # set by a restore: tests/integration/store has one
     "pykvd_unsafe_no_fsync",
     "pykvd_version",
 }
