@@ -14,7 +14,18 @@ from pathlib import Path
 CLIENT = Path(__file__).resolve().parent.parent / "pykvd" / "client"
 NAMES = tuple(
     f"{name}.py"
-    for name in ("admin", "client", "lease", "live", "queues", "recipes", "scan", "stm", "watch")
+    for name in (
+        "admin",
+        "client",
+        "lease",
+        "live",
+        "queues",
+        "recipes",
+        "scan",
+        "stm",
+        "turns",
+        "watch",
+    )
 )
 """What waits, connects or starts tasks is in the other files, which are written by hand."""
 METHODS = {

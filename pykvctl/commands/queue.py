@@ -12,6 +12,7 @@ from pykvctl.session import Session
 from pykvctl.tasks.queues import NamedQueue
 from pykvctl.terminal.fancy import progress_of_keys
 from pykvctl.terminal.interrupts import interruptible
+from pykvd.client.values import DeadLetter
 from pykvd.common.flags.values import BOOL, INT, STRING
 from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import quote, unquote
@@ -19,6 +20,7 @@ from pykvd.common.terminals import is_fancy
 
 #: On a terminal, the value of a failed item is truncated to this many bytes.
 SHOWN_BYTES = 200
+_COLUMNS = "key", "value", "error", "host", "pid"
 
 queue = Group("queue", short_help="Shows the queues of the Python client, and retries failed items")
 
@@ -52,33 +54,48 @@ def status(session: Session, args: list[str], namespace: str) -> None:
     short_help="Lists the dead letters: items that failed their last attempt",
     help='One line per item: its key and its value, in quotes. Pass the key to "queue retry", or\n'
     'without the quotes to "del", which drops the item. On a terminal long values are\n'
-    'truncated; "get" prints them in full.',
+    'truncated; "get" prints them in full. An item that failed in work() also has its\n'
+    "error, and its worker's host and process ID.",
 )
 @_namespace
 @flag("--limit", type=INT, default=0, help="Maximum number of items (0: all)")
 def failed(session: Session, args: list[str], namespace: str, limit: int) -> None:
-    """Print the keys and values of a queue's failed items."""
+    """Print the keys, values and errors of a queue's failed items."""
     if limit < 0:
         raise BadArgumentsError("--limit must not be negative")
     named = _open(session, args, namespace)
-    # Print each key with its namespace, because `get` and `del` take whole keys.
-    items = (
-        item._replace(key=named.namespace + item.key)
-        for item in islice(named.failed(), limit or None)
-    )
-    rows = ([_quoted(session, item.key), _shown_value(session, item.value)] for item in items)
+    items = islice(named.failed(), limit or None)
+    rows = (_row(session, named, item) for item in items)
     if session.printer.name == "json":
-        pairs = [pair_to_json(item, keys_only=False) for item in items]
+        pairs = [_json(named, item) for item in items]
         count = named.failed_count
         session.printer.report((), {"items": pairs, "count": count, "more": 0 < limit < count})
     elif session.printer.name == "table":
-        _table(session, ["key", "value"], list(rows))
+        found = list(rows)
+        columns = _COLUMNS[: max(map(len, found), default=2)]
+        _table(session, columns, [row + [""] * (len(columns) - len(row)) for row in found])
     else:
         session.printer.report(map("\t".join, rows), None)
     if 0 < limit < named.failed_count and session.printer.name != "json":
         session.warn(f"--limit shows only {limit} of {named.failed_count} failed items")
     if not named.failed_count:
         named.warn_of_wrong_name()
+
+
+def _row(session: Session, named: NamedQueue, item: DeadLetter) -> list[str]:
+    """Return the cells of `_COLUMNS` that a failed item has."""
+    # Print each key with its namespace, because `get` and `del` take whole keys.
+    row = [_quoted(session, named.namespace + item.key), _shown_value(session, item.value)]
+    texts = [text for text in (item.error, item.host) if text is not None]
+    row += [quote(text.encode(errors="backslashreplace")) for text in texts]
+    return row if item.pid is None else [*row, str(item.pid)]
+
+
+def _json(named: NamedQueue, item: DeadLetter) -> dict[str, object]:
+    pair = pair_to_json(item._replace(key=named.namespace + item.key), keys_only=False)
+    assert isinstance(pair, dict)
+    record = {"error": item.error, "host": item.host, "pid": item.pid}
+    return {**pair, **{name: value for name, value in record.items() if value is not None}}
 
 
 def _quoted(session: Session, data: bytes) -> str:

@@ -13,7 +13,7 @@ from pykvd.client.core.view import in_namespace
 from pykvd.client.errors import PermissionDenied
 from pykvd.client.recipes import inspection
 from pykvd.client.recipes.queue import Queue
-from pykvd.client.values import KeyValue, QueueCounts
+from pykvd.client.values import DeadLetter, KeyValue, QueueCounts
 from pykvd.common.etcd.methods import RANGE, TXN
 from pykvd.common.gotext.quoting import quote
 
@@ -41,7 +41,7 @@ class NamedQueue:
         """The numbers of items in each state."""
         return self._run(self._queue.counts(), TXN.path)
 
-    def failed(self) -> Iterator[KeyValue]:
+    def failed(self) -> Iterator[DeadLetter]:
         """The items that have failed until now; their keys lack the namespace."""
         items = inspection.FailedItems(self._queue)
         while items.has_more:

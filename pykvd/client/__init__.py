@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from pykvd.client.aio.live import Registration as AsyncRegistration
     from pykvd.client.aio.live import Settings as AsyncSettings
     from pykvd.client.aio.queues import Claim as AsyncClaim
+    from pykvd.client.aio.queues import Job as AsyncJob
     from pykvd.client.aio.queues import PriorityQueue as AsyncPriorityQueue
     from pykvd.client.aio.queues import Queue as AsyncQueue
     from pykvd.client.aio.recipes import Barrier as AsyncBarrier
@@ -74,7 +75,7 @@ if TYPE_CHECKING:
     from pykvd.client.sync.leading import Term
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.live import Mirror, Registration, Settings
-    from pykvd.client.sync.queues import Claim, PriorityQueue, Queue
+    from pykvd.client.sync.queues import Claim, Job, PriorityQueue, Queue
     from pykvd.client.sync.recipes import (
         Barrier,
         DoubleBarrier,
@@ -96,6 +97,7 @@ if TYPE_CHECKING:
         version,
     )
     from pykvd.client.values import (
+        DeadLetter,
         DeleteResult,
         Deletion,
         Event,
@@ -123,6 +125,7 @@ __all__ = [
     "AsyncClient",
     "AsyncDoubleBarrier",
     "AsyncElection",
+    "AsyncJob",
     "AsyncLease",
     "AsyncLock",
     "AsyncMirror",
@@ -141,6 +144,7 @@ __all__ = [
     "Client",
     "ClientClosed",
     "Compacted",
+    "DeadLetter",
     "DeadlineExceeded",
     "DeleteResult",
     "Deletion",
@@ -154,6 +158,7 @@ __all__ = [
     "History",
     "InvalidSettings",
     "Isolation",
+    "Job",
     "KeyChange",
     "KeyChanged",
     "KeyExists",
@@ -214,6 +219,7 @@ _HOMES = {
     "AsyncClient": "aio.client",
     "AsyncDoubleBarrier": "aio.recipes:DoubleBarrier",
     "AsyncElection": "aio.recipes:Election",
+    "AsyncJob": "aio.queues:Job",
     "AsyncLease": "aio.lease:Lease",
     "AsyncLock": "aio.recipes:Lock",
     "AsyncMirror": "aio.live:Mirror",
@@ -233,6 +239,7 @@ _HOMES = {
     "ClientClosed": "errors",
     "Compacted": "errors",
     "DeadlineExceeded": "errors",
+    "DeadLetter": "values",
     "DeleteResult": "values",
     "Deletion": "values",
     "DoubleBarrier": "sync.recipes",
@@ -248,6 +255,7 @@ _HOMES = {
     "KeyChanged": "errors",
     "KeyExists": "errors",
     "InvalidSettings": "errors",
+    "Job": "sync.queues",
     "KeyValue": "values",
     "Lease": "sync.lease",
     "LeaseLost": "errors",

@@ -46,6 +46,24 @@ class KeyValue(NamedTuple):
         return tuple.__new__(cls, fields)  # the constructor of a NamedTuple is slow Python code
 
 
+class DeadLetter(KeyValue):
+    """An item of a queue that has used up its attempts.
+
+    Only `work` records why; for other dead letters the three attributes are None.
+    """
+
+    error: str | None = None
+    """The class and text of the last attempt's exception."""
+    host: str | None = None
+    """The host of the worker that made the last attempt; None if that worker died."""
+    pid: int | None = None
+    """The process id of that worker."""
+
+    def __repr__(self) -> str:
+        origin = f"error={self.error!r}, host={self.host!r}, pid={self.pid}"
+        return f"{super().__repr__()[:-1]}, {origin})"
+
+
 def previous(message: rpc.PutResponse) -> KeyValue | None:
     """The `prev_kv` of a message, if it has one."""
     return KeyValue.of(message.prev_kv) if message.HasField("prev_kv") else None

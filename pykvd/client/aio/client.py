@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from datetime import UTC
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 # left, while Python exits, or during a fork.
 import pykvd.client.core.watch_multiplexer
 import pykvd.common.etcd.errors  # noqa: F401
-from pykvd.client.aio import dialling, queues, recipes, stm
+from pykvd.client.aio import dialling, functions, queues, recipes, stm, turns
 from pykvd.client.aio.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.aio.lease import Lease
 from pykvd.client.aio.renewing import Renewer
@@ -26,18 +27,19 @@ from pykvd.client.inputs import arguments, formats, requests
 from pykvd.client.inputs import settings as setup  # the client has a method of that name
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
+from pykvd.client.recipes.turns import TTL
 from pykvd.client.services import batches, calls, conditional, counters, leases, touching
 from pykvd.client.txn import Draft
 from pykvd.client.wire.endpoint import IN_PROCESS
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-    from datetime import datetime, timedelta
+    from datetime import datetime, timedelta, tzinfo
 
     from pykvd.client.aio.leading import Term
     from pykvd.client.aio.live import Mirror, Registration, Settings
     from pykvd.client.core.engine import Engine
-    from pykvd.client.core.steps import Plan
+    from pykvd.client.core.steps import Plan, Signal
     from pykvd.client.inputs.arguments import Data, HasId
     from pykvd.client.inputs.requests import Skip
     from pykvd.client.options import RangeOptions
@@ -46,6 +48,7 @@ if TYPE_CHECKING:
     from pykvd.client.recipes.stm import Isolation
     from pykvd.client.services.read_cache import ReadCache
     from pykvd.client.transport import AsyncTransport
+    from pykvd.client.txn import Condition
     from pykvd.client.values import (
         DeleteResult,
         History,
@@ -881,6 +884,38 @@ class AsyncClient:
             raise TypeError(f"work: expected a function, got {type(work).__name__}")
         leadership = Leadership(name, value, self._session(ttl), grace, self._leases.renewed_until)
         return await lead(self._runner, leadership, work)
+
+    async def schedule(
+        self,
+        name: Data,
+        when: timedelta | str,
+        function: Callable[[datetime, Condition], Awaitable[object]],
+        *,
+        tz: tzinfo = UTC,
+        stop: Signal | None = None,
+    ) -> None:
+        """Run `function` once in each period, however many processes make this call.
+
+        The present period runs at once if it has had no run, also at the very first start; earlier
+        periods are skipped. A run that raises, or loses its process or its lock, is repeated.
+        Outages and a full store are logged and outlasted; only permanent errors are raised.
+
+        Args:
+            name: of the schedule, whose keys are below it.
+            when: a cron expression with five fields, such as `"0 3 * * *"`; or the length of a
+                period, counted from 1970 in UTC.
+            function: is called with the start of the period, and with a condition for transactions
+                that holds while this run has the schedule's lock.
+            tz: the time zone of the cron expression, and of the period's start.
+            stop: an event that makes this call return. A run that has begun is finished first.
+
+        """
+        from pykvd.client.recipes.periods import Periods  # noqa: PLC0415 - starts sooner
+        from pykvd.client.recipes.scheduling import Schedule  # noqa: PLC0415
+
+        functions.check("function", function)
+        schedule = Schedule(name, Periods(when, tz), self._session(TTL), stop)
+        await turns.schedule(self._runner, schedule, function)
 
     def register(
         self, key: Data, value: Data = b"", *, ttl: Duration = 10, timeout: Duration | None = None

@@ -7,27 +7,30 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pykvd.client.aio import functions, turns
 from pykvd.client.aio.acquisition import Acquisition, by_caller
 from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
-from pykvd.client.recipes import claim, queue, tenures
+from pykvd.client.recipes import claim, queue, tenures, working
 from pykvd.client.recipes.acquisitions import Acquisitions, Block
 from pykvd.client.recipes.producer import Producer
+from pykvd.client.recipes.turns import TTL
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.statements import Statement, with_statement
 from pykvd.client.services import block_ends
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from pykvd.client.aio.lease import Lease
     from pykvd.client.aio.runner import Runner
+    from pykvd.client.core.steps import Signal
     from pykvd.client.inputs.arguments import Data
     from pykvd.client.recipes.acquisitions import OnLost
     from pykvd.client.recipes.rewrites import OnRewrite
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Condition, ItemPut
-    from pykvd.client.values import KeyValue, QueueCounts
+    from pykvd.client.values import DeadLetter, KeyValue, QueueCounts
     from pykvd.common.clocks import Duration
 
     MakeSession = Callable[[Duration], Session[Lease]]
@@ -150,6 +153,32 @@ class Claim:
             raise RuntimeError(use.recipe.complaint)
 
 
+class Job:
+    """An item of a queue, as `work` passes it to its handler."""
+
+    def __init__(self, runner: Runner, claimed: claim.Claim[Lease], value: bytes) -> None:
+        self._runner = runner
+        self._claim = claimed
+        self.value: bytes = value
+        """The item's value when this attempt began."""
+        self.key: bytes = claimed.key
+        """The item's key, which is the same in each attempt."""
+        self.attempt: int = claimed.attempt
+        """Which attempt at the item this is, from 1."""
+
+    def __repr__(self) -> str:
+        return f"<Job {self.key!r}, attempt {self.attempt}>"
+
+    def held(self) -> Condition:
+        """A condition for transactions that holds while this attempt has the item."""
+        return self._claim.held()
+
+    async def progress(self, value: Data) -> bool:
+        """Save a value for later attempts, as `Claim.progress` does; False if the claim is lost."""
+        data = arguments.data("value", value)
+        return await self._runner.run(working.progress(self._claim, data))
+
+
 class _Taking:
     """The calls that both kinds of queue share."""
 
@@ -214,7 +243,38 @@ class _Taking:
             on_rewrite=on_rewrite,
         )
 
-    async def failed(self, *, limit: int = 0) -> list[KeyValue]:
+    async def work(
+        self,
+        handler: Callable[[Job], Awaitable[object]],
+        *,
+        attempts: int = 5,
+        retry_delay: Duration | Callable[[int], Duration] = 10,
+        job_timeout: Duration | None = None,
+        stop: Signal | None = None,
+    ) -> None:
+        """Call `handler` for one item after the other, each at least once, until `stop` is set.
+
+        An item is deleted when the handler returns. If the handler raises, that is logged and uses
+        an attempt, unless it is the client's `Unavailable` or `NoSpace`. If the process dies, the
+        item is free after 20 seconds. Outages and a full store are logged and outlasted; only
+        permanent errors, such as PermissionDenied, are raised.
+
+        Args:
+            handler: is called with a `Job`.
+            attempts: how often an item is tried before it becomes a dead letter; see `failed`.
+            retry_delay: seconds until the next attempt, or a function of the attempt that failed.
+            job_timeout: seconds after which a job has failed and loses its claim. A coroutine is
+                cancelled; a plain function goes on, and its worker takes no other job meanwhile.
+            stop: an event. A job that has begun is finished first.
+
+        """
+        functions.check("handler", handler)
+        attempts = arguments.integer("attempts", attempts, 1)
+        session = self._session(TTL)
+        worker = working.Worker(self._queue, session, attempts, retry_delay, job_timeout, stop)
+        await turns.work(self._runner, worker, lambda *job: handler(Job(self._runner, *job)))
+
+    async def failed(self, *, limit: int = 0) -> list[DeadLetter]:
         """The items that have used up their attempts, or `limit` of them.
 
         Delete an item's key to drop it.

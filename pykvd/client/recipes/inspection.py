@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.client.inputs.requests import range_request
+from pykvd.client.recipes import dead_letters
 from pykvd.client.recipes.queue import BaseQueue, PriorityQueue, Queue
 from pykvd.client.recipes.spellings import readable
-from pykvd.client.recipes.waiting import only, read
+from pykvd.client.recipes.waiting import read
 from pykvd.client.services.paging import FIRST_PAGE, advance_page
 from pykvd.client.services.recipe_keys import bookkeeping_prefixes
 from pykvd.common.etcd.queue_keys import CLAIMS, FAILED
@@ -21,7 +22,7 @@ from pykvd.common.etcd.queue_keys import CLAIMS, FAILED
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.values import KeyValue
+    from pykvd.client.values import DeadLetter, KeyValue
 
 PAGE: Final = 1000
 """The largest number of failed items in one response."""
@@ -45,7 +46,7 @@ class FailedItems:
         """The number of failed items when the first page was read."""
         self.has_more = True
 
-    def next_page(self) -> Plan[list[KeyValue]]:
+    def next_page(self) -> Plan[list[DeadLetter]]:
         """The next items, in the order of their keys; a page may be empty."""
         # Each page is read at the newest revision, because the first page's revision may be
         # compacted.
@@ -57,7 +58,8 @@ class FailedItems:
         if self.has_more:
             advance_page(self._request, page.kvs, PAGE)
         own = [item for item in page if not self._queue.checks.is_nested(item.key, FAILED)]
-        return [item for item in own if item.create_revision <= self._revision]
+        items = [item for item in own if item.create_revision <= self._revision]
+        return (yield from dead_letters.with_records(self._queue, items))
 
 
 def retry(queue: BaseQueue, item: KeyValue) -> Plan[bool]:
@@ -84,8 +86,9 @@ def retry_key(queue: BaseQueue, key: bytes) -> Plan[bool]:
     """Put the failed item with this key back into the queue; False if there is none."""
     if not key.startswith(queue.aside):
         return False
-    item = only((yield from read(queue.engine, range_request(key))))
-    return item is not None and (yield from retry(queue, item))
+    found = yield from read(queue.engine, range_request(key))
+    letters = yield from dead_letters.with_records(queue, found.kvs)
+    return bool(letters) and (yield from retry(queue, letters[0]))
 
 
 def namespaces_in_use(engine: Engine, prefix: bytes) -> Plan[list[bytes]]:

@@ -12,7 +12,8 @@ moment. `claim.Claim` delivers it at least once. For the item `<queue>/<name>` t
   `attempts` raise both its version and its value;
 - `__claims/<queue>/repeats/<name>`, whose value counts the claims in a row during which a new job
   was written to the item, under `on_rewrite="auto"`;
-- `__failed/<queue>/<name>/<revision>` in its place, once it is set aside.
+- `__failed/<queue>/<name>/<revision>` in its place, once it is set aside. `dead_letters` has the
+  key with its error.
 """
 
 from __future__ import annotations
@@ -28,10 +29,10 @@ from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.requests import range_request
-from pykvd.client.recipes import clearing
+from pykvd.client.recipes import clearing, dead_letters
 from pykvd.client.recipes.items import Items
 from pykvd.client.recipes.keys import new_keys, next_number, unique_key
-from pykvd.client.recipes.queue_names import NameChecks, Survey, is_no_item
+from pykvd.client.recipes.queue_names import RECORDS, NameChecks, Survey, is_no_item
 from pykvd.client.recipes.spellings import Spellings
 from pykvd.client.recipes.waiting import commit, commit_spare, pair_of, read
 from pykvd.client.runtime.log import logger
@@ -39,7 +40,7 @@ from pykvd.client.services import batches, paging
 from pykvd.client.services.cancellation import GRACE, UNDO_TIMEOUT, finished
 from pykvd.client.services.recipe_keys import DELAYED
 from pykvd.client.txn import Draft, delete, get, nested, put, version
-from pykvd.client.values import DeleteResult, KeyValue, QueueCounts
+from pykvd.client.values import DeadLetter, DeleteResult, KeyValue, QueueCounts, TxnResult
 from pykvd.common.clocks import in_seconds
 from pykvd.common.etcd.holders import may_be_holder
 from pykvd.common.etcd.queue_keys import CLAIMS, DELAYS, FAILED
@@ -49,7 +50,6 @@ from pykvd.pb.writes_pb2 import WriteRequest
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.values import TxnResult
     from pykvd.common.clocks import Duration
 
 T = TypeVar("T")
@@ -83,6 +83,7 @@ class BaseQueue:
         self.returns = self.claims + b"returns/"
         self.repeats = self.claims + b"repeats/"
         self.aside = FAILED + prefix
+        self.records = FAILED + self.name + RECORDS
         self.checks = NameChecks(engine, prefix)
         self.spellings = Spellings(engine, prefix)
         self.claim_templates: dict[bool, bytes] = {}
@@ -125,7 +126,7 @@ class BaseQueue:
         attempt = partial(self._take, items, deadline)
         return self.explained(items.first(attempt, deadline, blocking=blocking))
 
-    def failed(self, limit: int) -> Plan[list[KeyValue]]:
+    def failed(self, limit: int) -> Plan[list[DeadLetter]]:
         """Return the items that were set aside after their last attempt failed."""
         request = range_request(self.aside, prefix=True, limit=limit)
         items: list[KeyValue] = []
@@ -133,7 +134,7 @@ class BaseQueue:
             page = yield from self.explained(read(self.engine, request), self.aside)
             items += [each for each in page if not self.checks.is_nested(each.key, FAILED)]
             if not (page.more and page.kvs and len(items) < limit):
-                return items[: limit or None]
+                return (yield from dead_letters.with_records(self, items[: limit or None]))
             paging.advance_page(request, page.kvs, max(limit, paging.FIRST_PAGE))
 
     def put_back(self, item: object) -> Plan[bool]:
@@ -148,6 +149,8 @@ class BaseQueue:
             lane += item.key.removeprefix(self.aside).partition(b"/")[0] + b"/"
         (key,) = yield from self.next_keys(lane, 1, deadline)
         draft = Draft().when(version(item.key) > 0).then(put(key, item.value), delete(item.key))
+        if isinstance(item, DeadLetter) and item.error is not None:
+            draft.then(delete(dead_letters.record_key(self, item.key)))
         move = commit(self.engine, draft, self.engine.left(deadline))
         return (yield from self.explained(move, self.aside)).succeeded
 
@@ -169,8 +172,11 @@ class BaseQueue:
         owned = self.prefix, self.claims, self.delays, self.attempts, self.returns, self.repeats
         write = commit(self.engine, draft.then(*(delete(each + name) for each in owned)))
         done = yield from self.explained(write, self.claims, self.delays, self.aside)
-        item, claim, restored = done.responses[:3]
+        item, claim, restored, dropped = done.responses[:4]
         assert isinstance(restored, DeleteResult)
+        assert isinstance(dropped, TxnResult)
+        if any(isinstance(each, DeleteResult) and each.deleted for each in dropped.responses):
+            yield from dead_letters.sweep(self)
         pair = pair_of(item)
         state = _state(pair.create_revision if pair else 0, pair_of(claim))
         return bool(restored.deleted) or state in ("waiting", "delayed")
@@ -178,7 +184,9 @@ class BaseQueue:
     def clear(self) -> Plan[int]:
         """Delete all keys of the queue; returns the number of its items, with the failed ones."""
         deleting = clearing.clear(self.engine, self.prefix, self.checks)
-        return self.explained(deleting, self.aside, self.claims, self.delays)
+        count = yield from self.explained(deleting, self.aside, self.claims, self.delays)
+        yield from dead_letters.sweep(self)
+        return count
 
     def counts(self) -> Plan[QueueCounts]:
         """The numbers of items in each state, at one revision."""

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from pykvd.client.values import KeyValue
 
 SCAN_PAGE: Final = 1000
+RECORDS: Final = b"\0errors/"
+"""Follows the name of a queue in the keys that record why its items have failed."""
 _APART: Final = "give each recipe a name of its own, such as 'queues/mail' and 'locks/mail'"
 # Matches the name of a queue's own item up to the first digits of its time, which change daily.
 _OWN_DAY: Final = re.compile(rb"(\d{5}/)?\d{5}(?=\d{29})")
@@ -31,6 +33,13 @@ _SEASON: Final = re.compile(rb"\d{3}(?=\d{31})")
 def is_no_item(pair: KeyValue) -> bool:
     """Whether a key among a queue's items belongs to a lock or a similar recipe."""
     return holders.is_no_item(pair.key, pair.lease, pair.value)
+
+
+def _nested_folder(name: bytes, kind: bytes) -> bytes:
+    """As `nested_folder`; among the failed items, a nested queue also has its error records."""
+    if kind == FAILED and RECORDS in name:
+        return name.partition(RECORDS)[0] + RECORDS
+    return nested_folder(name)
 
 
 @dataclass
@@ -74,7 +83,7 @@ class NameChecks:
 
     def is_nested(self, key: bytes, kind: bytes = b"") -> bool:
         """Whether a key belongs to a nested queue; `kind` is CLAIMS or the like for bookkeeping."""
-        return bool(nested_folder(self._item_name(key, kind)))
+        return bool(_nested_folder(self._item_name(key, kind), kind))
 
     def skips(self, key: bytes) -> bool:
         """Whether a key among the items belongs to a nested queue; warns of the first such key."""
@@ -121,7 +130,7 @@ class NameChecks:
 
     def _note(self, key: bytes, kind: bytes, found: Survey) -> None:
         item_name = self._item_name(key, kind)
-        if folder := nested_folder(item_name):
+        if folder := _nested_folder(item_name, kind):
             found.nested += 1
             season = _SEASON.match(item_name, len(folder))
             name = folder + (season[0] if season else b"")

@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import threading
+from datetime import UTC
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
@@ -20,8 +21,9 @@ from pykvd.client.inputs import arguments, formats, requests
 from pykvd.client.inputs import settings as setup  # the client has a method of that name
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
+from pykvd.client.recipes.turns import TTL
 from pykvd.client.services import batches, calls, conditional, counters, leases, touching
-from pykvd.client.sync import dialling, queues, recipes, stm
+from pykvd.client.sync import dialling, functions, queues, recipes, stm, turns
 from pykvd.client.sync.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.sync.lease import Lease
 from pykvd.client.sync.renewing import Renewer
@@ -34,10 +36,10 @@ from pykvd.client.wire.proxy import Router
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
-    from datetime import datetime, timedelta
+    from datetime import datetime, timedelta, tzinfo
 
     from pykvd.client.core.engine import Engine
-    from pykvd.client.core.steps import Plan
+    from pykvd.client.core.steps import Plan, Signal
     from pykvd.client.inputs.arguments import Data, HasId
     from pykvd.client.inputs.requests import Skip
     from pykvd.client.options import RangeOptions
@@ -48,6 +50,7 @@ if TYPE_CHECKING:
     from pykvd.client.sync.leading import Term
     from pykvd.client.sync.live import Mirror, Registration, Settings
     from pykvd.client.transport import Transport
+    from pykvd.client.txn import Condition
     from pykvd.client.values import (
         DeleteResult,
         History,
@@ -872,6 +875,38 @@ class Client:
             raise TypeError(f"work: expected a function, got {type(work).__name__}")
         leadership = Leadership(name, value, self._session(ttl), grace, self._leases.renewed_until)
         return lead(self._runner, leadership, work)
+
+    def schedule(
+        self,
+        name: Data,
+        when: timedelta | str,
+        function: Callable[[datetime, Condition], object],
+        *,
+        tz: tzinfo = UTC,
+        stop: Signal | None = None,
+    ) -> None:
+        """Run `function` once in each period, however many processes make this call.
+
+        The present period runs at once if it has had no run, also at the very first start; earlier
+        periods are skipped. A run that raises, or loses its process or its lock, is repeated.
+        Outages and a full store are logged and outlasted; only permanent errors are raised.
+
+        Args:
+            name: of the schedule, whose keys are below it.
+            when: a cron expression with five fields, such as `"0 3 * * *"`; or the length of a
+                period, counted from 1970 in UTC.
+            function: is called with the start of the period, and with a condition for transactions
+                that holds while this run has the schedule's lock.
+            tz: the time zone of the cron expression, and of the period's start.
+            stop: an event that makes this call return. A run that has begun is finished first.
+
+        """
+        from pykvd.client.recipes.periods import Periods  # noqa: PLC0415 - starts sooner
+        from pykvd.client.recipes.scheduling import Schedule  # noqa: PLC0415
+
+        functions.check("function", function)
+        schedule = Schedule(name, Periods(when, tz), self._session(TTL), stop)
+        turns.schedule(self._runner, schedule, function)
 
     def register(
         self, key: Data, value: Data = b"", *, ttl: Duration = 10, timeout: Duration | None = None

@@ -11,17 +11,20 @@ from typing import TYPE_CHECKING
 
 from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
-from pykvd.client.recipes import claim, queue, tenures
+from pykvd.client.recipes import claim, queue, tenures, working
 from pykvd.client.recipes.acquisitions import Acquisitions, Block
 from pykvd.client.recipes.producer import Producer
+from pykvd.client.recipes.turns import TTL
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.statements import Statement, with_statement
 from pykvd.client.services import block_ends
+from pykvd.client.sync import functions, turns
 from pykvd.client.sync.acquisition import Acquisition
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from pykvd.client.core.steps import Signal
     from pykvd.client.inputs.arguments import Data
     from pykvd.client.recipes.acquisitions import OnLost
     from pykvd.client.recipes.rewrites import OnRewrite
@@ -29,7 +32,7 @@ if TYPE_CHECKING:
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.runner import Runner
     from pykvd.client.txn import Condition, ItemPut
-    from pykvd.client.values import KeyValue, QueueCounts
+    from pykvd.client.values import DeadLetter, KeyValue, QueueCounts
     from pykvd.common.clocks import Duration
 
     MakeSession = Callable[[Duration], Session[Lease]]
@@ -149,6 +152,32 @@ class Claim:
             raise RuntimeError(use.recipe.complaint)
 
 
+class Job:
+    """An item of a queue, as `work` passes it to its handler."""
+
+    def __init__(self, runner: Runner, claimed: claim.Claim[Lease], value: bytes) -> None:
+        self._runner = runner
+        self._claim = claimed
+        self.value: bytes = value
+        """The item's value when this attempt began."""
+        self.key: bytes = claimed.key
+        """The item's key, which is the same in each attempt."""
+        self.attempt: int = claimed.attempt
+        """Which attempt at the item this is, from 1."""
+
+    def __repr__(self) -> str:
+        return f"<Job {self.key!r}, attempt {self.attempt}>"
+
+    def held(self) -> Condition:
+        """A condition for transactions that holds while this attempt has the item."""
+        return self._claim.held()
+
+    def progress(self, value: Data) -> bool:
+        """Save a value for later attempts, as `Claim.progress` does; False if the claim is lost."""
+        data = arguments.data("value", value)
+        return self._runner.run(working.progress(self._claim, data))
+
+
 class _Taking:
     """The calls that both kinds of queue share."""
 
@@ -213,7 +242,38 @@ class _Taking:
             on_rewrite=on_rewrite,
         )
 
-    def failed(self, *, limit: int = 0) -> list[KeyValue]:
+    def work(
+        self,
+        handler: Callable[[Job], object],
+        *,
+        attempts: int = 5,
+        retry_delay: Duration | Callable[[int], Duration] = 10,
+        job_timeout: Duration | None = None,
+        stop: Signal | None = None,
+    ) -> None:
+        """Call `handler` for one item after the other, each at least once, until `stop` is set.
+
+        An item is deleted when the handler returns. If the handler raises, that is logged and uses
+        an attempt, unless it is the client's `Unavailable` or `NoSpace`. If the process dies, the
+        item is free after 20 seconds. Outages and a full store are logged and outlasted; only
+        permanent errors, such as PermissionDenied, are raised.
+
+        Args:
+            handler: is called with a `Job`.
+            attempts: how often an item is tried before it becomes a dead letter; see `failed`.
+            retry_delay: seconds until the next attempt, or a function of the attempt that failed.
+            job_timeout: seconds after which a job has failed and loses its claim. A coroutine is
+                cancelled; a plain function goes on, and its worker takes no other job meanwhile.
+            stop: an event. A job that has begun is finished first.
+
+        """
+        functions.check("handler", handler)
+        attempts = arguments.integer("attempts", attempts, 1)
+        session = self._session(TTL)
+        worker = working.Worker(self._queue, session, attempts, retry_delay, job_timeout, stop)
+        turns.work(self._runner, worker, lambda *job: handler(Job(self._runner, *job)))
+
+    def failed(self, *, limit: int = 0) -> list[DeadLetter]:
         """The items that have used up their attempts, or `limit` of them.
 
         Delete an item's key to drop it.

@@ -8,6 +8,7 @@ from tests.unit.client.simulated.recipes import (
     neighbours,
     queues,
     standing,
+    turns,
     writes,
 )
 
@@ -31,4 +32,6 @@ SCENARIOS = {
     "semaphore": locks.Limiting,
     "rewritten job": writes.Rewriting,
     "neighbours": neighbours.Neighbouring,
+    "work": turns.Working,
+    "schedule": turns.Scheduling,
 }

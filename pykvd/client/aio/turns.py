@@ -1,0 +1,85 @@
+"""The loops of `work` and `schedule` for asyncio; `recipes.turns` explains them."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
+
+from pykvd.client.aio import functions
+from pykvd.client.aio.acquisition import Acquisition
+from pykvd.client.errors import EtcdError
+from pykvd.client.recipes import tenures
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from datetime import datetime
+
+    from pykvd.client.aio.lease import Lease
+    from pykvd.client.aio.runner import Runner
+    from pykvd.client.recipes.claim import Claim
+    from pykvd.client.recipes.scheduling import Schedule
+    from pykvd.client.recipes.turns import Turn
+    from pykvd.client.recipes.working import Worker
+    from pykvd.client.txn import Condition
+
+U = TypeVar("U", bound="Turn")
+
+
+async def work(
+    runner: Runner,
+    worker: Worker[Lease],
+    handler: Callable[[Claim[Lease], bytes], Awaitable[object]],
+) -> None:
+    """Call `handler` with one claim and its item's value after the other."""
+    while worker.pace.goes_on():
+        turn = worker.next_turn()
+        use = Acquisition(runner, turn)
+        block = tenures.begin()
+        block.stand_for(use)
+        try:
+            if (value := await use.run(turn.begin(block))) is not None:
+                if worker.timeout is not None:
+                    runner.spawn(turn.watch_time(), turn.handler_ended.set)
+                await _take_turn(use, partial(handler, turn.claim, value), worker.timeout)
+        finally:
+            if use.active:
+                await use.abandon()
+
+
+async def schedule(
+    runner: Runner,
+    runs: Schedule[Lease],
+    function: Callable[[datetime, Condition], Awaitable[object]],
+) -> None:
+    """Call `function` for each period that this process wins."""
+    while runs.pace.goes_on():
+        use = Acquisition(runner, runs)
+        try:
+            if period := await use.run(runs.begin()):
+                await _take_turn(use, partial(function, period, runs.held()), None)
+        finally:
+            if use.active:
+                await use.abandon()
+
+
+async def _take_turn(
+    use: Acquisition[U], function: Callable[[], Awaitable[object]], limit: float | None
+) -> None:
+    """Call the program's function, and end the turn with its outcome."""
+    try:
+        await functions.call(function, limit)
+    except GeneratorExit:
+        raise
+    except BaseException as failure:
+        # A child that the function has forked must leave the turn to its parent.
+        if use.inherited:
+            raise
+        if not isinstance(failure, Exception):
+            with suppress(EtcdError):
+                await use.run(use.recipe.end(failure))
+            raise
+        await use.run(use.recipe.end(failure))
+    else:
+        use.check("job or run")
+        await use.run(use.recipe.end(None))

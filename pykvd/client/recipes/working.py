@@ -1,0 +1,176 @@
+"""The plans of `work`, which claims one item of a queue after the other for a handler."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from functools import partial
+from typing import TYPE_CHECKING, Final, Generic
+
+from pykvd.client import errors
+from pykvd.client.core.misuse import quoted
+from pykvd.client.core.steps import Await
+from pykvd.client.inputs import arguments
+from pykvd.client.recipes import dead_letters
+from pykvd.client.recipes.claim import Claim
+from pykvd.client.recipes.session import L
+from pykvd.client.recipes.turns import Pace, is_transient
+from pykvd.client.runtime.log import logger
+from pykvd.client.services import block_ends
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.client.core.steps import Plan, Signal
+    from pykvd.client.recipes.claim import RetryDelay
+    from pykvd.client.recipes.queue import BaseQueue
+    from pykvd.client.recipes.session import Session
+    from pykvd.client.recipes.tenures import Tenure
+    from pykvd.common.clocks import Duration
+
+STORE_DELAY: Final = 10
+"""Seconds for which other items pass an item whose handler has met an outage or a full store."""
+
+
+def progress(claim: Claim[L], value: bytes) -> Plan[bool]:
+    """Save a job's progress; False also if its time is up, which may happen at any moment."""
+    return claim.has_item and (yield from claim.progress(value))
+
+
+class Worker(Generic[L]):
+    """The options and the pace of one call of `work`. Raises TypeError or ValueError."""
+
+    def __init__(
+        self,
+        queue: BaseQueue,
+        session: Session[L],
+        attempts: int,
+        retry_delay: RetryDelay,
+        job_timeout: Duration | None,
+        stop: Signal | None,
+    ) -> None:
+        self.pace = Pace(queue.engine, f"the worker of {quoted(queue.name)}", stop)
+        self.timeout = (
+            None if job_timeout is None else arguments.seconds("job_timeout", job_timeout)
+        )
+        self._new_claim: Callable[[Session[L]], Claim[L]] = partial(
+            Claim, queue, attempts=attempts, retry_delay=retry_delay
+        )
+        self._session = session
+
+    def next_turn(self) -> JobTurn[L]:
+        """Prepare for the next job."""
+        return JobTurn(self._new_claim(self._session.another()), self.pace, self.timeout)
+
+
+class JobTurn(Generic[L]):
+    """One attempt at one item; a `turns.Turn`."""
+
+    def __init__(self, claim: Claim[L], pace: Pace, timeout: float | None) -> None:
+        self.claim = claim
+        claim.record = dead_letters.NO_REPORT
+        claim.outlasts = pace.goes_on
+        self._engine = claim.session.engine
+        self._pace = pace
+        self._timeout = timeout
+        self._endings = itertools.count()
+        """Lets only the first of `end` and `watch_time` release the claim; `next` is atomic."""
+        self.handler_ended = self._engine.watches.signal()
+        self._timer_ended = self._engine.watches.signal()
+        self._timer_error: Exception | None = None
+
+    @property
+    def acquired(self) -> bool:
+        """Whether the turn has an item."""
+        return self.claim.has_item
+
+    def abandon(self) -> Plan[None]:
+        """Give up the claim, without an outcome."""
+        self.handler_ended.set()
+        return self.claim.abandon()
+
+    def begin(self, block: Tenure) -> Plan[bytes | None]:
+        """Wait for an item and return its value; None after a stop or a transient error."""
+        claim = self.claim
+        # A stop interrupts only waits: an interrupted write could use an attempt.
+        claiming = claim.begin(block, None, blocking=True)
+        try:
+            value = yield from self._pace.unless_stopped(claiming, lambda: not claim.is_writing)
+            if value is None or self._pace.goes_on():
+                return value
+            yield from claim.give_back()
+        except errors.EtcdError as error:
+            yield from self._pace.outlast(error)
+        except RuntimeError as complaint:
+            if not claim.complaint:
+                raise
+            logger().warning("%s", str(complaint))
+        return None
+
+    def watch_time(self) -> Plan[None]:
+        """Fail the attempt if the handler has not ended in time; runs beside the handler."""
+        assert self._timeout is not None
+        with contextlib.suppress(TimeoutError):
+            yield Await(self.handler_ended, self._engine.clock() + self._timeout)
+            return
+        try:
+            if not next(self._endings):
+                yield from self._release(timed_out(self._timeout))
+        except Exception as error:  # noqa: BLE001 - `end` raises it
+            self._timer_error = error
+        finally:
+            self._timer_ended.set()
+
+    def end(self, failure: BaseException | None) -> Plan[None]:
+        """Delete the item, or after a `failure` of the handler have it tried again."""
+        self.handler_ended.set()
+        is_interrupt = failure is not None and not isinstance(failure, Exception)
+        if next(self._endings):
+            if not is_interrupt:
+                yield Await(self._timer_ended, None)
+            if self._timer_error:
+                raise self._timer_error
+        elif is_interrupt:
+            self.claim.outlasts = lambda: False
+            release = self._release(failure)
+            yield from block_ends.ending(self.claim.key, self._engine, release, type(failure))
+        else:
+            yield from self._release(failure)
+
+    def _release(self, failure: BaseException | None) -> Plan[None]:
+        claim = self.claim
+        try:
+            if failure is None:
+                yield from claim.end(done=True)
+            elif is_transient(failure) and isinstance(failure, errors.Unavailable | errors.NoSpace):
+                logger().warning("the job %r is waiting for the store: %s", claim.key, str(failure))
+                yield from claim.give_back(STORE_DELAY)
+                yield from self._pace.back_off()
+                return
+            else:
+                yield from self._fail(failure)
+        except errors.EtcdError as error:
+            yield from self._pace.outlast(error)
+            return
+        self._pace.succeeded()
+        if claim.complaint:
+            logger().warning("%s", claim.complaint)
+        elif claim.was_lost:
+            logger().warning(
+                "the job %r has lost its claim; another worker may have had it", claim.key
+            )
+
+    def _fail(self, failure: BaseException) -> Plan[None]:
+        claim = self.claim
+        trace = failure if isinstance(failure, Exception) else None
+        logger().warning("attempt %d at %r has failed", claim.attempt, claim.key, exc_info=trace)
+        claim.record = dead_letters.record_of(failure)
+        try:
+            claim.choose_delay()
+        finally:
+            yield from claim.end(done=False)
+
+
+def timed_out(seconds: float) -> TimeoutError:
+    """Return the failure of a job that has passed its `job_timeout`."""
+    return TimeoutError(f"the job has passed its job_timeout of {seconds:g} s")
