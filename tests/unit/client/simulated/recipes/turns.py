@@ -44,6 +44,7 @@ class Working(_Turning):
     """Each job is done or is a dead letter, and a job that always fails is never deleted."""
 
     method = "queue"
+    needs_namespace = True
 
     def __init__(self, run):
         super().__init__(run)
