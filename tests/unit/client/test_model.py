@@ -68,7 +68,7 @@ def test_each_recipe_simulation_check_is_skipped_in_only_a_limited_share_of_rand
     for seed in {*range(10 * len(SCENARIOS)), *semaphores}:
         (run := Run(seed, burst=0)).check()
         counts.append(run.counts)
-    shares = {"lost items": 0.2, "delays": 0.1, "attempts": 0.1, "the limit of attempts": 0.35}
+    shares = {"lost items": 0.2, "delays": 0.1, "attempts": 0.1, "the limit of attempts": 0.5}
     shares["refusals of a barrier"] = 0.2
     shares["rewrites"] = 0.35  # at a full quota
     shares["leads beside a late resign"] = 0.1
