@@ -27,6 +27,8 @@ INTERNAL = {
     "Runner",
     "_Block",
 }
+#: Classes that need an extra; the calls that make them must say so.
+INTERNAL |= {"Settings"}
 
 
 def certificate(name):
@@ -80,6 +82,9 @@ async def move_async(memory):
 
 
 def follow(client):
+    refused(ModuleNotFoundError, client.settings, "settings/", dict)
+    refused(ModuleNotFoundError, pykvd.connect, "file:app.pykvd")
+    pykvd.connect("pykvd://127.0.0.1").close()
     with client.watch("hosts/a") as watch, client.mirror("hosts/") as mirror:
         with client.register("hosts/a", "starting") as registration:
             registration.update("up")
