@@ -82,6 +82,7 @@ nav:
       - Changelog: changelog.md
   - Coming from etcd:
       - Migrating: migrating.md
+      - Coming from python-etcd3: python-etcd3.md
       - Differences: reference/differences.md
       - Discovery: discovery.md
       - Proxies: proxies.md
