@@ -1,7 +1,6 @@
 """snapshot: copy the store of a member to a file."""
 
 import os
-import shlex
 import shutil
 import tempfile
 import time
@@ -58,7 +57,8 @@ _WRITE_BYTES = 1 << 20
     "save",
     usage="save <filename>",
     short_help="Stores an etcd node backend snapshot to a given file",
-    help="The file ends with a SHA-256 checksum. `-` is standard output.",
+    help="The file ends with a SHA-256 checksum. `-` is standard output. Of several\n"
+    "endpoints, it takes a healthy member that is up to date, and names it.",
 )
 @flag("--format", type=STRING, default="", help="pykvd or etcd; default is the server's own")
 # The parameter `format` shadows a builtin because it is named after the flag --format.
@@ -71,19 +71,17 @@ def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A0
     if format:
         require_unix("--format")
     client = session.client
-    if len(client.endpoints) != 1:
-        session.hint_at_endpoints("one member", shlex.quote(session.endpoints[0].text))
-        texts = " ".join(endpoint.text for endpoint in session.endpoints)
-        raise CommandError(
-            f"snapshot must be requested to one selected node, not multiple [{texts}]",
-            ExitCode.INTERRUPTED,
-        )
+    if len(client.endpoints) > 1:
+        # Import late, so that printing the help does not load the client library.
+        from pykvctl.tasks.snapshot_source import choose_source  # noqa: PLC0415
+
+        client = choose_source(session)
     name = path_meant(args[0])
     if is_stream(session, name):
         with stream_output(session, name) as out:
-            version = _save_stream(session, out, format)
+            version = _save_stream(session, client, out, format)
     else:
-        version = _save_file(session, name, format)
+        version = _save_file(session, client, name, format)
     _log(session, "saved", path=name)
     if not is_stdout(session, name):
         session.streams.line(f"Snapshot saved at {name}")
@@ -94,7 +92,7 @@ def save(session: Session, /, args: list[str], format: str) -> None:  # noqa: A0
             session.streams.line(f"{'etcd API' if is_terminal else 'Server'} version {version}")
 
 
-def _save_file(session: Session, path: str, wanted: str) -> str:
+def _save_file(session: Session, client: "Client", path: str, wanted: str) -> str:
     """Download a snapshot to a temporary file, sync and rename it; return the storage version."""
     # Import late, so that printing the help does not load the client library.
     from pykvd.client.services.saving import SnapshotFile  # noqa: PLC0415
@@ -107,7 +105,7 @@ def _save_file(session: Session, path: str, wanted: str) -> str:
         with _worded(lambda why: f"write {shown}: {why}"):
             with file:
                 _log(session, "created temporary db file", path=str(output.part))
-                version = fetch(session, session.client, output)
+                version = fetch(session, client, output)
             if wanted:
                 _convert(session, str(output.part), wanted)
             with ProgressLine(session, "syncing snapshot"):
@@ -115,12 +113,12 @@ def _save_file(session: Session, path: str, wanted: str) -> str:
     return version
 
 
-def _save_stream(session: Session, out: BinaryIO, wanted: str) -> str:
+def _save_stream(session: Session, client: "Client", out: BinaryIO, wanted: str) -> str:
     if not wanted:
-        return fetch(session, session.client, out)
+        return fetch(session, client, out)
     with durable.scratch(Path(tempfile.gettempdir(), "snapshot")) as scratch:
         path = os.path.join(scratch, "snapshot")
-        version = _save_file(session, path, wanted)
+        version = _save_file(session, client, path, wanted)
         with open(path, "rb") as file:
             shutil.copyfileobj(file, out)
     return version

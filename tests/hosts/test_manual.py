@@ -186,7 +186,7 @@ def test_the_manuals_steps_back_up_and_restore_a_three_host_cluster(site: Site) 
             site.run("sudo systemctl daemon-reload; sudo systemctl start mnt-backups.mount", host)
     wait_archived(site)
 
-    site.run(f"ETCDCTL_ENDPOINTS=https://{N1}:2379 pykvctl snapshot save backup.db")
+    site.run("pykvctl snapshot save backup.db")
     assert "nothing was restored" in site.run(f"echo no | {RESTORE}", status=1)
     site.run(f"pykvctl hosts restore --yes --snapshot {SHARED}", status=1)
     assert site.run("sudo ls /var/lib/pykvd/default.etcd", N1) == "member\n"
@@ -215,7 +215,7 @@ def test_the_manuals_recovery_steps_undo_operator_mistakes(site: Site) -> None:
     )
     site.run(START.replace(APPLY, f"echo ETCD_WAL_DIR=/var/lib/pykvd/log >>{SHARED}; {APPLY}"))
     site.run(f"{APPLICATION}cp -a pykvd-cluster stale")
-    site.run(f"ETCDCTL_ENDPOINTS=https://{N1}:2379 pykvctl snapshot save wrong.db")
+    site.run("pykvctl snapshot save wrong.db")
     with writing(site):
         before = int(site.run(logins, N1))
         site.run(f"echo 'export ETCD_BACKUP_KEEP=2d # enough' >>{SHARED}; {APPLY}")
@@ -282,7 +282,7 @@ def test_a_cluster_is_restored_from_backups_after_all_hosts_are_lost(site: Site)
     site.add(*THREE)
     site.run(f"{INSTALL}echo yes | {RESTORE}")
     assert "hello" in site.run(GREETING)
-    site.run(f"ETCDCTL_ENDPOINTS=https://{N1}:2379 pykvctl snapshot save backup.db")
+    site.run("pykvctl snapshot save backup.db")
 
     for host in THREE:
         site.run("sudo systemctl stop pykvd; sudo rm -r /var/lib/pykvd /etc/pykvd", host)

@@ -1,7 +1,6 @@
 """Names in place of IDs, and errors without log lines on a terminal."""
 
 import json
-import re
 
 from tests.harness import PYKVD, running
 from tests.harness.certificates import CertificateAuthority
@@ -31,19 +30,6 @@ def test_member_commands_accept_names_in_place_of_ids():
         assert b"hint: the members are " in on_pty([*both, "member", "remove", "nod"], {}, 128)
         rows = json.loads(run_cli([*both, "top", "--interval=1ms", "-w", "json"], {})[0])
         assert {row["name"] for row in rows if row["latencySeconds"] > 0} == {"db1", "node"}
-
-
-def test_snapshot_save_with_several_endpoints_hints_how_to_select_a_single_member(server, tmp_path):
-    """Beside the variable, the flag would be refused."""
-    words = ["snapshot", "save", str(tmp_path / "s.db")]
-    several = f"{server.url},{server.endpoint}"
-    shown = on_pty([*words, "--endpoints", several], {}, 5).decode()
-    assert f"hint: name one member: --endpoints={server.url}\r\n" in shown
-    environ = {"ETCDCTL_ENDPOINTS": several}
-    shown = on_pty(words, environ, 5).decode()
-    assert b"hint" not in run_cli(words, environ)[1]
-    name, value = re.search(r"hint: name one member: put (\w+)=(\S+) before", shown).groups()
-    assert run_cli(words, environ | {name: value})[2] == 0
 
 
 def test_member_leave_with_several_endpoints_asks_for_a_member_without_suggesting_any(server):

@@ -55,6 +55,7 @@ TRANSCRIPTS = {
 NOT_OURS = {
     r"ETCDCTL_API=": "3.6 has no v2 mode and does not read this variable",
     r"etcdctl snapshot (status|restore)|^find |^ls |bad\.db|corrupt\.db": "in test_snapshot.py",
+    r"snapshot save two\.db": "chooses a member here: in test_snapshot_source.py",
     r"defrag --data-dir": "etcdutl's in 3.6: in test_offline.py",
     r"etcdctl (set|ls|mk|rm|mkdir|update|exec-watch|cluster-health)\b": "in test_v2.py",
     r"etcdctl migrate$": "in test_offline.py",

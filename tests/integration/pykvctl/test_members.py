@@ -217,7 +217,9 @@ def test_endpoint_and_move_leader_commands_on_three_members_match_etcdctls_trans
         replay = Replay(cluster, tmp_path, GOLDEN_IDS)
         replay.know(GOLDEN_IDS, GOLDEN_CLUSTER_OF_THREE)
         for step in (*steps("20-cluster-endpoints.txt"), *steps("21-move-leader.txt")):
-            replay.check(step)
+            # etcdctl refuses several endpoints there; test_snapshot_source.py has our choice.
+            if "snapshot save" not in step.command:
+                replay.check(step)
         # The last step reads what was written in vain: it may have been, or may not.
         for step in steps("22-cluster-failures.txt")[:-1]:
             before_failure_step(cluster, step.number)
