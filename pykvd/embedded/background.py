@@ -32,6 +32,8 @@ Ending: TypeAlias = "Callable[[], Coroutine[None, None, None]]"
 #: Seconds that calls from other processes get to finish when the server stops. Watches are ended at
 #: once.
 GRACE = 0.5
+#: Seconds that `advance` waits for expired leases to be revoked.
+ADVANCE_TIMEOUT = 60.0
 #: The beginning of the name of a server's thread; the member's name follows it.
 THREAD = "pykvd-server"
 #: The only signals that a server's threads do not block: their own faults, and a profiler's timer.
@@ -195,6 +197,37 @@ class BackgroundServer:
         """Stop and start again, on the same data and the same endpoint."""
         self.stop()
         self.start()
+
+    def advance(self, seconds: Duration) -> None:
+        """Let time pass at once for TTLs, leases and the delays of queues; for tests.
+
+        When it returns, what has expired is deleted. A lease that a pykvd client of this process
+        keeps alive stays, and so do its locks and claims. Other clients cannot renew in that
+        instant, and lose their leases as if they had been paused. Timeouts keep real time.
+
+        Raises:
+            RuntimeError: the server is not running, or is a member that does not lead.
+            TimeoutError: the leases could not be revoked, as by a paused member.
+            TypeError, ValueError: `seconds` is not a positive duration.
+
+        """
+        from pykvd.client.inputs import arguments  # noqa: PLC0415 - servers run without it
+        from pykvd.embedded.advancing import advance_leases  # noqa: PLC0415
+
+        self._check_process()
+        passed = arguments.seconds("seconds", seconds, arguments.MAX_TTL)
+        services = self.in_process
+        node = self._server._node
+        if services is None or node is None:
+            raise RuntimeError("the server is not running")
+        advancing = advance_leases(node.applier.lessor, node.leader.leases, passed)
+        work = asyncio.run_coroutine_threadsafe(advancing, services.loop)
+        try:
+            work.result(ADVANCE_TIMEOUT)
+        except TimeoutError:
+            raise TimeoutError("the server has not revoked the expired leases in time") from None
+        finally:
+            work.cancel()
 
     def close(self) -> None:
         """Stop, and remove the directory if it was a temporary one."""

@@ -9,7 +9,7 @@ Once the log has a lease's remaining time, its next renewal goes through the log
 member knows for how long such a lease has gone without one, and a new leader deducts that.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from heapq import heapify, heappop, heappush, merge
 from itertools import islice
 from math import ceil, inf
@@ -328,6 +328,20 @@ class Lessor:
         self.awake_at = now
         for lease_id, seconds in left.items():
             self._run_until(self.leases[lease_id], now + seconds)
+
+    def advance(self, seconds: float, now: float, spare: Container[int]) -> list[Lease]:
+        """Take `seconds` off all running leases but those in `spare`; return the expired ones.
+
+        A new leader's grace period is dropped, so that a lease's TTL always suffices to end it.
+        """
+        while self.start_clocks():
+            pass
+        self.awake_at = now
+        aged = [each for each in self.leases.values() if each.expiry < inf and each.id not in spare]
+        for lease in aged:
+            left = min(lease.expiry - now, lease.remaining or lease.ttl)
+            self._run_until(lease, now + (left - seconds))
+        return [lease for lease in aged if lease.expiry <= now]
 
     def demote(self) -> None:
         """Stop expiring leases."""

@@ -39,7 +39,7 @@ def pykvd_server(request: pytest.FixtureRequest) -> Iterator[BackgroundServer]:
     """A new etcd-compatible server in this process, removed after the test.
 
     `endpoint` is its `host:port`, `client()` a client without a socket; it has the methods `stop`,
-    `start`, `restart` and `kill`.
+    `start`, `restart` and `kill`, and `advance` lets TTLs and delays pass at once.
     """
     _require_server()
     from pykvd.embedded.background import serve  # noqa: PLC0415 - most runs need no server
@@ -87,6 +87,23 @@ def etcd_client(pykvd_server: BackgroundServer) -> Iterator[Client]:
     is_plain = urls and not any(url.is_secure for url in urls)
     with Client(pykvd_server.endpoint) if is_plain else pykvd_server.client() as client:
         yield client
+
+
+@pytest.fixture
+def pykvd_url(pykvd_server: BackgroundServer) -> Iterator[str]:
+    """The URL of `pykvd_server`, which is also in `PYKVD_URL` during the test.
+
+    So `pykvd.connect()` reaches that server, in this process and in those that it starts.
+    """
+    urls = pykvd_server.config.listen_client_urls
+    if not urls or any(url.is_secure for url in urls) or pykvd_server.endpoint.startswith("unix"):
+        text = "pykvd_url needs http:// addresses in the marker's listen_client_urls"
+        raise pytest.fail.Exception(text, pytrace=False)
+    url = f"pykvd://{pykvd_server.endpoint}"
+    # Not the fixture `monkeypatch`: a test that calls its `undo` would get the real store's URL.
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYKVD_URL", url)
+        yield url
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

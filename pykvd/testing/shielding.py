@@ -34,8 +34,13 @@ _OPEN = {"open": partial(io.open)}
 @cache
 def shield_servers() -> None:
     """Keep tests' later mocks, as of `os` or `time`, from affecting this process's servers."""
-    for name in ("pykvd.testing.marker", "pykvd.embedded.thread_transport", "pykvd.client.sync"):
-        import_module(name)
+    for name in (
+        "testing.marker",
+        "embedded.advancing",
+        "embedded.thread_transport",
+        "client.sync",
+    ):
+        import_module(f"pykvd.{name}")
     preloading.load()
     prefixes = ("lmdb.", *(f"pykvd.{each}" for each in _SHIELDED))
     for name, module in sys.modules.copy().items():

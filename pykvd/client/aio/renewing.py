@@ -58,6 +58,7 @@ class Renewer(PerProcess):
     async def close(self) -> None:
         """Stop the task."""
         self._check_process()
+        self._keeper.closed = True
         task = self._task
         if task is not None and not task.done():
             task.cancel()

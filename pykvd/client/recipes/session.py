@@ -10,6 +10,7 @@ from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.origins import set_guard
 from pykvd.client.inputs import arguments
+from pykvd.client.runtime import kept_leases
 from pykvd.client.services import expiring, leases
 from pykvd.client.services.cancellation import bounded, undo
 from pykvd.client.services.renewal_attempts import RENEWALS
@@ -116,9 +117,10 @@ class Session(Generic[L]):
             self.lease = None
             self.granted_at = self.engine.clock()
             timeout = bounded(self.engine, deadline)
-            granted = yield from leases.grant(self.engine, self.ttl, 0, timeout)
-            lease = self._make(*granted, self.granted_at)
-            self.adopt(lease)
+            with kept_leases.requesting() as note:
+                granted = yield from leases.grant(self.engine, self.ttl, 0, timeout, note)
+                lease = self._make(*granted, self.granted_at)
+                self.adopt(lease)
         return lease
 
     def begin_with(
@@ -137,23 +139,27 @@ class Session(Generic[L]):
         # response.
         if engine.on_owned:
             engine.on_owned(lease_id, 0, lease.lost.is_set)
-        try:
-            response = yield from expiring.write_with_leases(engine, request, fields, deadline)
-            if not response.responses:
+        with kept_leases.requesting() as note:
+            note(lease_id)
+            try:
+                response = yield from expiring.write_with_leases(engine, request, fields, deadline)
+                if not response.responses:
+                    return None
+                self.lease = lease
+                self.ends_with_key = True
+                # Renew the lease if that is due already: a retry gets the response of the first
+                # attempt, so the lease may have been granted long ago.
+                if engine.clock() - self.granted_at > self.ttl / RENEWALS:
+                    yield from leases.renew_once(
+                        engine, lease_id, bounded(engine, deadline), self.ttl
+                    )
+            except errors.LeaseNotFound:
+                self._leave()
                 return None
-            self.lease = lease
-            self.ends_with_key = True
-            # Renew the lease if that is due already: a retry gets the response of the first
-            # attempt, so the lease may have been granted long ago.
-            if engine.clock() - self.granted_at > self.ttl / RENEWALS:
-                yield from leases.renew_once(engine, lease_id, bounded(engine, deadline), self.ttl)
-        except errors.LeaseNotFound:
-            self._leave()
-            return None
-        finally:
-            if self.lease is not lease:
-                lease.lost.set()
-        lease.keep_alive()
+            finally:
+                if self.lease is not lease:
+                    lease.lost.set()
+            lease.keep_alive()
         return response
 
     def share_lease(self) -> L | None:

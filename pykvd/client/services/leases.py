@@ -13,6 +13,7 @@ from pykvd.client.core.attempts import Attempts
 from pykvd.client.core.login import Refusals
 from pykvd.client.core.steps import REQUIRE_LEADER, Detach, Pause, mapped
 from pykvd.client.inputs import arguments
+from pykvd.client.runtime import kept_leases
 from pykvd.client.runtime.log import logger
 from pykvd.client.services.cancellation import UNDO_TIMEOUT, finished
 from pykvd.client.services.renewal_attempts import RENEWAL_MAX, RENEWALS, RenewalAttempts
@@ -43,9 +44,16 @@ REFUSED_RENEWALS: Final = 10
 
 
 def grant(
-    engine: Engine, ttl: Duration, lease_id: int, timeout: Duration | None
+    engine: Engine,
+    ttl: Duration,
+    lease_id: int,
+    timeout: Duration | None,
+    on_drawn: Callable[[int], object] = lambda _: None,
 ) -> Plan[tuple[int, int]]:
-    """Grant a lease, and return its id and its time to live in seconds."""
+    """Grant a lease, and return its id and its time to live in seconds.
+
+    Without a `lease_id`, each attempt draws one, which `on_drawn` gets before it is sent.
+    """
     request = rpc.LeaseGrantRequest(
         TTL=arguments.ttl(ttl),
         ID=arguments.integer("id", lease_id, -arguments.INT64_MAX - 1),
@@ -53,11 +61,14 @@ def grant(
     if lease_id:
         made = engine.call(methods.GRANT_ID, request, timeout)
         return mapped(made, lambda made: (made.ID, made.TTL))
-    return _grant_new(engine, request, timeout)
+    return _grant_new(engine, request, timeout, on_drawn)
 
 
 def _grant_new(
-    engine: Engine, request: rpc.LeaseGrantRequest, timeout: Duration | None
+    engine: Engine,
+    request: rpc.LeaseGrantRequest,
+    timeout: Duration | None,
+    on_drawn: Callable[[int], object],
 ) -> Plan[tuple[int, int]]:
     """Grant a lease with any id, and revoke the leases of failed attempts.
 
@@ -67,11 +78,15 @@ def _grant_new(
     doubtful: list[int] = []
     granted: list[int] = []
 
+    def draw() -> None:
+        request.ID = new_id()
+        on_drawn(request.ID)
+
     def in_doubt() -> None:
         doubtful.append(request.ID)
-        request.ID = new_id()
+        draw()
 
-    request.ID = new_id()
+    draw()
     call = engine.call(methods.GRANT, request, timeout, in_doubt=in_doubt)
 
     def make() -> Plan[tuple[int, int]]:
@@ -284,6 +299,13 @@ class Keeper:
         self._refusals = Refusals(engine.login)
         """The refusals of the auth token since the last successful round."""
         self._attempts = RenewalAttempts(engine)
+        self.closed = False
+        """Whether the client was closed, and so renews nothing any more."""
+        kept_leases.keepers[id(self)] = self
+
+    def kept(self) -> list[int]:
+        """The ids of the leases that are renewed."""
+        return [] if self.closed else list(self._renewals)
 
     def add(self, lease_id: int, ttl: int, on_lost: Callable[[], None], since: float) -> Renewal:
         """Renew a lease that lives at least `ttl` seconds from `since`.
@@ -305,8 +327,9 @@ class Keeper:
         self._renewals.pop(lease_id, None)
 
     def clear(self) -> None:
-        """Stop renewing all leases."""
+        """Start afresh without leases, as in a forked child."""
         self._renewals = {}
+        self.closed = False
 
     def renewed_until(self, lease_id: int) -> float:
         """The time until which a renewal guarantees the lease; minus infinity if none does."""

@@ -44,7 +44,6 @@ class Renewer(PerProcess):
         self._running = threading.Lock()
         """Held by the one thread that renews."""
         self._thread: threading.Thread | None = None
-        self._closed = False
 
     def lost_event(self, lease_id: int) -> threading.Event:
         """The `lost` event, which all `Lease` objects with this id share."""
@@ -69,7 +68,7 @@ class Renewer(PerProcess):
     def close(self) -> None:
         """Stop the thread."""
         self._check_process()
-        self._closed = True
+        self._keeper.closed = True
         self._wake()
         with contextlib.suppress(RuntimeError):
             self._closing.release()
@@ -83,7 +82,7 @@ class Renewer(PerProcess):
             self._changed.release()
 
     def _has_work(self) -> bool:
-        return not self._closed and self._keeper.wait_seconds() is not None
+        return not self._keeper.closed and self._keeper.wait_seconds() is not None
 
     def _run(self) -> None:
         # Check again after releasing `_running`: `keep` starts no thread while it is held.
@@ -102,7 +101,7 @@ class Renewer(PerProcess):
                 self._running.release()
 
     def _renew(self) -> None:
-        while not self._closed:
+        while not self._keeper.closed:
             seconds = self._keeper.wait_seconds()
             # Windows cannot wait longer than 49 days.
             pause = min(seconds or LINGER, threading.TIMEOUT_MAX)

@@ -427,3 +427,35 @@ def test_a_failed_tests_report_prints_the_custom_data_dir_set_in_its_pytest_mark
         """
     result = run(pytester, source, "--pykvd-keep-data=kept")
     result.stdout.fnmatch_lines(["data kept in own"])
+
+
+def test_the_url_fixture_points_connect_at_the_tests_server_and_restores_the_variable(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYKVD_URL", "file:real.pykvd")
+    result = run(
+        pytester,
+        """
+        import os
+        import pytest
+        import pykvd
+
+        def test_connect(pykvd_url, pykvd_server, etcd_client, monkeypatch):
+            monkeypatch.undo()
+            assert os.environ["PYKVD_URL"] == pykvd_url
+            with pykvd.connect() as db:
+                db.put("k", "v", ttl=3600)
+            assert etcd_client.get_text("k") == "v"
+            pykvd_server.advance(3600)
+            assert etcd_client.get("k") is None
+
+        def test_afterwards():
+            assert os.environ["PYKVD_URL"] == "file:real.pykvd"
+
+        @pytest.mark.pykvd(listen_client_urls=())
+        def test_without_an_address(pykvd_url):
+            pass
+        """,
+    )
+    result.assert_outcomes(passed=2, errors=1)
+    result.stdout.fnmatch_lines(["*pykvd_url needs http:// addresses*"])

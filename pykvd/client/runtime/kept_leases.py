@@ -1,0 +1,44 @@
+"""The leases that this process's clients keep alive, which `BackgroundServer.advance` spares."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final, Protocol
+
+from pykvd.common.weak import WeakValues
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+
+class Keeping(Protocol):
+    """The part of a client that renews its leases."""
+
+    def kept(self) -> list[int]:
+        """The ids of the leases that it renews."""
+
+
+#: The keeper of each client, by its `id()`.
+keepers: Final[WeakValues[int, Keeping]] = WeakValues()
+_requests: Final[WeakValues[int, set[int]]] = WeakValues()
+
+
+@contextmanager
+def requesting() -> Iterator[Callable[[int], None]]:
+    """Yield a function that notes a lease which this block asks for, and then gives to a keeper.
+
+    A server knows such a lease before the keeper does.
+    """
+    lease_ids: set[int] = set()
+    _requests[id(lease_ids)] = lease_ids
+    try:
+        yield lease_ids.add
+    finally:
+        lease_ids.clear()
+
+
+def kept_leases() -> set[int]:
+    """The ids of the leases that clients of this process renew, or are about to; for any thread."""
+    # A lease reaches its keeper before it leaves `_requests`, so this order misses none.
+    found = set[int]().union(*_requests.values())
+    return found.union(*(keeper.kept() for keeper in keepers.values()))
