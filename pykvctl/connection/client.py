@@ -116,12 +116,9 @@ class Client:
 
         user, password = self._credentials or (None, None)
         try:
-            urls = self.direct_urls()
-            # The client refuses TLS settings beside an endpoint in plain text.
-            has_tls = any(url.startswith(("https:", "unixs:")) for url in urls)
             return AsyncClient(
-                urls,
-                tls=tls_settings(self.flags) if has_tls else None,
+                self.direct_urls(),
+                tls=tls_settings(self.flags),
                 user=user,
                 password=password,
                 max_request_bytes=max_request_bytes,

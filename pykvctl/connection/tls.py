@@ -4,7 +4,7 @@ import os
 
 from pykvctl.errors import BadArgumentsError
 from pykvctl.options.global_flags import GlobalFlags
-from pykvd.client.wire.tls import TLS
+from pykvd.client.wire.tls import TLS, FlagTls
 from pykvd.common.certificates.contexts import new_client_context
 from pykvd.common.certificates.pem import DER, PemError, load_ca, load_key_pair
 from pykvd.common.files.oserrors import opening
@@ -35,7 +35,7 @@ def check_files(flags: GlobalFlags) -> None:
 
 def tls_settings(flags: GlobalFlags) -> TLS:
     """Convert the global flags to the TLS settings of `pykvd.client`."""
-    return TLS(
+    return FlagTls(
         ca=flags.cacert or None,
         cert=flags.cert or None,
         key=flags.key or None,

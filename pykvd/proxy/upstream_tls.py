@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from pykvd.client import TLS
+from pykvd.client.wire.tls import FlagTls
 from pykvd.net.tls.errors import TlsError
 from pykvd.net.tls.loaded import LoadedFile, ReloadedContext
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     import ssl
 
 
-class UpstreamTls(TLS):
+class UpstreamTls(FlagTls):
     """The proxy's TLS settings towards the members, which can also list the loaded files."""
 
     @property

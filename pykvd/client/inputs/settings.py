@@ -61,11 +61,16 @@ def _checked(text: str, tls: TLS | None) -> str:
 
 def refuse_plain_text(text: str, tls: TLS | None) -> None:
     """Raise ValueError for an endpoint at which a client's TLS settings would not be used."""
-    if tls is not None and split_scheme(shown := clean(text))[0] == "http":
-        raise ValueError(
-            f"endpoint {shown!r} is plain text, but the client has TLS settings: write https://, "
-            "or leave those settings out"
-        )
+    if tls is None or split_scheme(shown := clean(text))[0] != "http":
+        return
+    from pykvd.client.wire.tls import FlagTls  # noqa: PLC0415 - most clients do without
+
+    if isinstance(tls, FlagTls):
+        return
+    raise ValueError(
+        f"endpoint {shown!r} is plain text, but the client has TLS settings: write https://, "
+        "or leave those settings out"
+    )
 
 
 def make_engine(

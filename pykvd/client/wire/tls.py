@@ -111,6 +111,10 @@ class TLS:
         return context
 
 
+class FlagTls(TLS):
+    """TLS settings from a command's flags. As in etcd, an `http://` endpoint does without them."""
+
+
 class TlsSession:
     """A TLS connection without a socket. Methods return what to write or what was read."""
 

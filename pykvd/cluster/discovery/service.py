@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, TypeVar
 
-from pykvd.client import TLS, Times
+from pykvd.client import Times
 from pykvd.client.aio.client import AsyncClient
 from pykvd.client.errors import Compacted, EtcdError, ResourceExhausted, Unavailable
+from pykvd.client.wire.tls import FlagTls
 from pykvd.cluster.discovery.errors import DiscoveryError
 from pykvd.cluster.discovery.registry import (
     Registry,
@@ -87,7 +88,7 @@ def _client(config: Config) -> AsyncClient:
         raise DiscoveryError(str(error)) from None
 
 
-def _tls(config: Config) -> TLS | None:
+def _tls(config: Config) -> FlagTls | None:
     """Return the TLS settings for the discovery service; None if no option asks for TLS."""
     cert = config.discovery_cert
     key = config.discovery_key
@@ -96,7 +97,7 @@ def _tls(config: Config) -> TLS | None:
     unverified = config.discovery_insecure_skip_tls_verify
     if insecure and not (cert or key or ca or unverified):
         return None
-    return TLS(ca=ca or None, cert=cert or None, key=key or None, verify=not unverified)
+    return FlagTls(ca=ca or None, cert=cert or None, key=key or None, verify=not unverified)
 
 
 class _V3Discovery:

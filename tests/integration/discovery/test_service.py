@@ -327,6 +327,15 @@ async def test_discovery_skips_a_silent_endpoint_after_the_dial_timeout(
     assert RETRYING not in caplog.text
 
 
+async def test_an_http_endpoint_of_discovery_is_plain_text_despite_tls_flags(
+    client: AsyncClient, service: Server
+) -> None:
+    await client.put(SIZE, "1")
+    endpoints = (f"http://{service.endpoint}",)
+    config = seeking(service, discovery_endpoints=endpoints, discovery_insecure_transport=False)
+    assert list(await join(config)) == ["n1"]
+
+
 async def test_discovery_with_a_missing_ca_file_fails_and_names_the_file(
     service: Server, tmp_path: Path
 ) -> None:

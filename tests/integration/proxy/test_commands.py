@@ -70,6 +70,25 @@ def test_invalid_proxy_command_lines_exit_with_an_explanation(
     assert text in capfd.readouterr().err
 
 
+async def test_a_grpc_proxy_registers_itself_while_only_some_endpoints_have_tls() -> None:
+    port, stop = free_port(), asyncio.Event()
+    address = f"127.0.0.1:{port}"
+    async with Server() as server, server.client() as direct:
+        options = FrontOptions(
+            listen_addr=address,
+            endpoints=(f"http://{server.endpoint}", f"https://127.0.0.1:{free_port()}"),
+            advertise_client_url=address,
+            resolver_prefix="proxies",
+            resolver_ttl=60,
+        )
+        async with started(start_front(stop, options), stop, port):
+
+            async def registered() -> bool:
+                return await direct.get(f"proxies/{address}") is not None
+
+            await eventually(registered, "the registration")
+
+
 async def test_a_grpc_proxy_registers_itself_and_serves_health_and_metrics() -> None:
     port, stop = free_port(), asyncio.Event()
     address, url = f"127.0.0.1:{port}", f"http://127.0.0.1:{port}"

@@ -16,7 +16,15 @@ from pykvctl.session import Session
 from pykvctl.tasks import checking
 from pykvctl.tasks.load import Results
 from pykvctl.terminal.streams import Streams
-from tests.harness import PYKVD, Forked, Server, kind_from_environment, running, wait_until
+from tests.harness import (
+    PYKVD,
+    Forked,
+    Server,
+    free_port,
+    kind_from_environment,
+    running,
+    wait_until,
+)
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.short_load import WAIT_S, short_load
@@ -64,6 +72,15 @@ def session_of(server: Server) -> tuple[Session, BytesIO]:
     """A session, and its standard output."""
     out = BytesIO()
     return Session(Streams(BytesIO(), out, BytesIO()), environment(server), {}), out
+
+
+def test_the_load_runs_while_only_some_endpoints_have_tls(server: Server) -> None:
+    endpoints = f"http://{server.endpoint},https://127.0.0.1:{free_port()}"
+    environ = environment(server) | {"ETCDCTL_ENDPOINTS": endpoints}
+    session = Session(Streams(BytesIO(), BytesIO(), BytesIO()), environ, {})
+    write(session, Workload(rate=10, clients=1, seconds=1), "/mixed/")
+    session.close()
+    assert keys(server, "/mixed/")
 
 
 def test_the_generated_load_never_exceeds_the_requested_rate(server: Server) -> None:
