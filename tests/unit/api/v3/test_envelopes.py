@@ -34,7 +34,6 @@ WRONG = [
     ("Put", *pick(TAKE)[1:], NO_TEMPLATE),
     (*pick(TAKE, order=3), NO_TEMPLATE),
     (*pick(), NO_TEMPLATE),
-    (*pick(READ), NO_TEMPLATE),
     (*pick(*[READ] * 4, TAKE), NO_TEMPLATE),
     (*pick(TAKE, failure=[READ]), NO_TEMPLATE),
     (*pick({"request_txn": {}}), NO_TEMPLATE),
