@@ -34,4 +34,5 @@ SCENARIOS = {
     "neighbours": neighbours.Neighbouring,
     "work": turns.Working,
     "schedule": turns.Scheduling,
+    "settings": following.Configuring,
 }

@@ -1,5 +1,6 @@
-"""Watches and mirrors: every change, in order and once, and no end without a cause."""
+"""Watches, mirrors and settings: every change, in order and once, and no end without a cause."""
 
+from dataclasses import dataclass
 from functools import partial
 
 from pykvd.client import delete, errors, put
@@ -68,6 +69,69 @@ class Mirroring(Following):
     async def catch_up(self, actor):
         await self.round(actor)
         require(not self.open[actor].stale, f"the mirror of {actor.name} stays stale")
+
+
+@dataclass(frozen=True)
+class Pair:
+    """Settings whose fields are valid only together."""
+
+    a: int = 0
+    b: int = 0
+
+    def __post_init__(self):
+        if self.a != self.b:
+            raise ValueError("they differ")
+
+
+class Configuring(Following):
+    """The value is always one that was stored whole and valid, and in the end the newest."""
+
+    method = "settings"
+
+    def __init__(self, run):
+        super().__init__(run)
+        self._valid = {0}
+
+    def has_cause(self, warning):
+        return "the last valid settings stay in use" in str(warning)
+
+    def editable(self):
+        return []
+
+    async def _write(self, actor):
+        number = self.rng.getrandbits(16)
+        other = self.rng.choice([number, number + 1, "text"]) if self.run.is_stormy else number
+        if other == number:
+            self._valid.add(number)
+        await actor.do(
+            actor.client.txn().then(put("f/a", str(number)), put("f/b", str(other))).commit
+        )
+
+    async def round(self, actor):
+        try:
+            if actor not in self.open:
+                make = partial(self.make, actor, "f/", Pair, timeout=self.timeout())
+                self.open[actor] = await actor.call(make)
+        except errors.InvalidSettings:
+            require(self.run.compactions, f"{actor.name} finds no valid revision in the history")
+            return
+        settings = self.open[actor]
+        require(settings.value.a in self._valid, f"{actor.name} has {settings.value}")
+        if self.rng.random() < 0.3:
+            self._valid.add(number := self.rng.getrandbits(16))
+            await actor.call(partial(settings.update, a=number, b=number))
+
+    async def catch_up(self, actor):
+        while actor not in self.open:
+            await self._write(actor)
+            await self.round(actor)
+        settings = self.open[actor]
+        self._valid.add(number := self.rng.getrandbits(16))
+        revision = self.history.revision
+        await actor.call(partial(settings.update, a=number, b=number))
+        since = range(revision, self.history.revision + 1)
+        recent = {kv.value for each in since for kv in self.history.at(each, self.prefix + b"a")}
+        require(b"%d" % settings.value.a in recent, f"the settings of {actor.name} stay old")
 
 
 class Watching(Following):
