@@ -11,7 +11,7 @@ import time
 import pykvd
 from pykvd.client import put
 
-with pykvd.open("app.pykvd") as db, db.lock("locks/job", ttl=10) as lock:
+with pykvd.connect(default="file:app.pykvd") as db, db.lock("locks/job", ttl=10) as lock:
     run = int(db.get_text("runs", "0")) + 1
     print(f"run {run} begins", flush=True)
     time.sleep(0.5)  # the work

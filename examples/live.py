@@ -20,7 +20,7 @@ from pykvd.client import Compacted, KeyValue
 
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[dict[str, object]]:
-    async with pykvd.open_async("app.pykvd") as db:
+    async with pykvd.connect_async(default="file:app.pykvd") as db:
         yield {"news": db.namespace("news/")}
 
 

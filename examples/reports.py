@@ -7,7 +7,6 @@ curl -X POST 127.0.0.1:8000/reports/march  # GET shows the result, DELETE cancel
 """
 
 import sys
-from http.client import HTTPException
 from urllib.request import urlopen
 
 from django.conf import settings
@@ -16,9 +15,9 @@ from django.http import HttpRequest, HttpResponse
 from django.urls import path
 
 import pykvd
-from pykvd.client import errors, put, version
+from pykvd.client import Job, put, version
 
-db = pykvd.open("app.pykvd")
+db = pykvd.connect(default="file:app.pykvd")
 jobs = db.queue("queues/reports")
 
 
@@ -38,17 +37,12 @@ def report(request: HttpRequest, name: str) -> HttpResponse:
     return HttpResponse(result, "text/plain")
 
 
-def work(api: str) -> None:
-    while True:
-        claim = jobs.claim(attempts=5, retry_delay=5, on_lost="ignore", on_rewrite="deliver")
-        try:
-            with claim as name, db.semaphore("locks/slow-api", 2, on_lost="warn"):
-                result = db.get(b"results/" + name)
-                if result and result.value == b"waiting":  # it may have been cancelled meanwhile
-                    with urlopen(f"{api}/{name.decode()}", timeout=30) as answer:  # noqa: S310
-                        db.compare_and_swap(result.key, result, answer.read())
-        except (OSError, HTTPException, ValueError, errors.RequestTooLarge) as error:
-            print(f"an attempt has failed: {error!r}", flush=True)
+def make_report(job: Job) -> None:
+    with db.semaphore("locks/slow-api", 2, on_lost="warn"):
+        result = db.get(b"results/" + job.value)
+        if result and result.value == b"waiting":  # it may have been cancelled meanwhile
+            with urlopen(f"{sys.argv[1]}/{job.value.decode()}", timeout=30) as answer:  # noqa: S310
+                db.compare_and_swap(result.key, result, answer.read())
 
 
 settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["127.0.0.1"])
@@ -56,4 +50,4 @@ urlpatterns = [path("reports/<slug:name>", report)]
 application = get_wsgi_application()
 
 if __name__ == "__main__":
-    work(sys.argv[1])
+    jobs.work(make_report, retry_delay=5)

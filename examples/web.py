@@ -15,7 +15,7 @@ from flask import Flask
 import pykvd
 
 app = Flask(__name__)
-db = pykvd.open("app.pykvd")
+db = pykvd.connect(default="file:app.pykvd")
 config = db.mirror("config/", decode=bytes.decode)  # reads of it stay in this process
 
 

@@ -16,7 +16,7 @@ import pykvd
 
 def work(name: str, dies_at: bytes | None) -> None:
     """Take items until none is left."""
-    with pykvd.open("app.pykvd") as db:
+    with pykvd.connect(default="file:app.pykvd") as db:
         while db.count("queues/mails/", prefix=True):
             # With a timeout: the last item may be set aside, or done by another worker.
             claim = db.queue("queues/mails").claim(
@@ -29,13 +29,13 @@ def work(name: str, dies_at: bytes | None) -> None:
 
 
 if __name__ == "__main__":
-    with pykvd.open("app.pykvd") as db:
+    with pykvd.connect(default="file:app.pykvd") as db:
         for mail in ("welcome", "invoice", "reminder"):
             db.queue("queues/mails").put(mail)
     for arguments in (("first", b"invoice"), ("second", None)):
         worker = multiprocessing.Process(target=work, args=arguments)
         worker.start()
         worker.join()
-    with pykvd.open("app.pykvd") as db:
+    with pykvd.connect(default="file:app.pykvd") as db:
         for failed in db.queue("queues/mails").failed():
             print(f"could not send {failed.value.decode()}")

@@ -23,7 +23,7 @@ from pykvd.client.recipes.periods import EPOCH
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.turns import Pace
 from pykvd.client.recipes.waiting import commit, commit_spare, pair_of
-from pykvd.client.runtime.log import logger
+from pykvd.client.runtime.log import jobs_logger
 from pykvd.client.txn import Draft, get, put
 from pykvd.common import clocks
 
@@ -125,7 +125,7 @@ class Schedule(Generic[L]):
 
     def _check_clock(self, last: datetime, now: datetime) -> None:
         if last - now > SKEW:
-            logger().error(
+            jobs_logger().error(
                 "%s is blocked: its last run is that of %s, and the time here is %s. Unless this "
                 "clock is behind, set the clock of the host that %s names, and delete that key",
                 self._what,
@@ -142,7 +142,7 @@ class Schedule(Generic[L]):
         yield from self.abandon()
         if isinstance(failure, Exception):
             text = "the run of %s for %s has failed, and will be repeated"
-            logger().warning(text, self._what, self._period.isoformat(), exc_info=failure)
+            jobs_logger().warning(text, self._what, self._period.isoformat(), exc_info=failure)
             yield from self.pace.back_off()
 
     def _record(self) -> Plan[None]:
@@ -154,7 +154,9 @@ class Schedule(Generic[L]):
         while True:
             try:
                 if not (yield from commit_spare(self._engine, draft, None)):
-                    logger().warning("the run of %s for %s has lost its lock", self._what, period)
+                    jobs_logger().warning(
+                        "the run of %s for %s has lost its lock", self._what, period
+                    )
             except errors.EtcdError as error:
                 is_last_try = not self.pace.goes_on()
                 yield from self.pace.outlast(error)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
 from pykvd.client import errors
 from pykvd.client.core.steps import Await, Pause, Receive
-from pykvd.client.runtime.log import logger
+from pykvd.client.runtime.log import jobs_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -93,7 +93,7 @@ class Pace:
         """Log a transient error and back off; raise any other error."""
         if not is_transient(error):
             raise error
-        logger().warning("%s is waiting for the store: %s", self._what, str(error))
+        jobs_logger().warning("%s is waiting for the store: %s", self._what, str(error))
         yield from self.back_off(4.0)
 
     def unless_stopped(self, plan: Plan[T], may_stop: Callable[[], bool]) -> Plan[T | None]:

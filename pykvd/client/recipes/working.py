@@ -15,7 +15,7 @@ from pykvd.client.recipes import dead_letters
 from pykvd.client.recipes.claim import Claim
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.turns import Pace, is_transient
-from pykvd.client.runtime.log import logger
+from pykvd.client.runtime.log import jobs_logger
 from pykvd.client.services import block_ends
 
 if TYPE_CHECKING:
@@ -104,7 +104,7 @@ class JobTurn(Generic[L]):
         except RuntimeError as complaint:
             if not claim.complaint:
                 raise
-            logger().warning("%s", str(complaint))
+            jobs_logger().warning("%s", str(complaint))
         return None
 
     def watch_time(self) -> Plan[None]:
@@ -143,7 +143,9 @@ class JobTurn(Generic[L]):
             if failure is None:
                 yield from claim.end(done=True)
             elif is_transient(failure) and isinstance(failure, errors.Unavailable | errors.NoSpace):
-                logger().warning("the job %r is waiting for the store: %s", claim.key, str(failure))
+                jobs_logger().warning(
+                    "the job %r is waiting for the store: %s", claim.key, str(failure)
+                )
                 yield from claim.give_back(STORE_DELAY)
                 yield from self._pace.back_off()
                 return
@@ -154,16 +156,18 @@ class JobTurn(Generic[L]):
             return
         self._pace.succeeded()
         if claim.complaint:
-            logger().warning("%s", claim.complaint)
+            jobs_logger().warning("%s", claim.complaint)
         elif claim.was_lost:
-            logger().warning(
+            jobs_logger().warning(
                 "the job %r has lost its claim; another worker may have had it", claim.key
             )
 
     def _fail(self, failure: BaseException) -> Plan[None]:
         claim = self.claim
         trace = failure if isinstance(failure, Exception) else None
-        logger().warning("attempt %d at %r has failed", claim.attempt, claim.key, exc_info=trace)
+        jobs_logger().warning(
+            "attempt %d at %r has failed", claim.attempt, claim.key, exc_info=trace
+        )
         claim.record = dead_letters.record_of(failure)
         try:
             claim.choose_delay()

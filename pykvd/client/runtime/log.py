@@ -1,4 +1,4 @@
-"""The logger `pykvd.client`; `logging` is imported on first use, so programs start sooner."""
+"""The client's loggers; `logging` is imported on first use, so programs start sooner."""
 
 from __future__ import annotations
 
@@ -26,4 +26,26 @@ def logger() -> Logger:
 
     found = logging.getLogger("pykvd.client")
     found.addHandler(logging.NullHandler())
+    return found
+
+
+@cache
+def jobs_logger() -> Logger:
+    """Return the logger of `work` and `schedule`, which writes to stderr by default.
+
+    Those calls catch the program's own exceptions, so they must not be silent.
+    """
+    import logging  # noqa: PLC0415
+
+    found = logging.getLogger("pykvd.jobs")
+
+    def use_last_resort(record: logging.LogRecord) -> bool:
+        # Python skips its last resort if it finds any handler, even the NullHandler of `pykvd`.
+        kinds = {type(each) for each in logging.getLogger("pykvd").handlers}
+        is_configured = found.handlers or logging.root.handlers
+        if kinds == {logging.NullHandler} and not is_configured and logging.lastResort:
+            logging.lastResort.handle(record)
+        return True
+
+    found.addFilter(use_last_resort)
     return found

@@ -78,10 +78,11 @@ def wait_for(web):
 
 
 @contextmanager
-def without_warnings(*arguments, cwd):
-    """Runs Python until the block ends; it must print no warning and no traceback."""
+def without_warnings(*arguments, cwd, logs_failed_jobs=False):
+    """Runs Python until the block ends; it may print no warning, and tracebacks only of jobs."""
     with TemporaryFile("w+") as log:
         with running(sys.executable, *arguments, cwd=cwd, stderr=log) as process:
             yield process
         log.seek(0)
-        assert [line for line in log if "Warning" in line or "Traceback" in line] == []
+        unwanted = ["Warning"] if logs_failed_jobs else ["Warning", "Traceback"]
+        assert [line for line in log if any(word in line for word in unwanted)] == []

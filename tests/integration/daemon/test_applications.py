@@ -109,7 +109,8 @@ def test_a_gunicorn_reload_with_a_new_config_restarts_the_daemon_and_keeps_a_hel
         db.lock("job", on_lost="raise"),
     ):
         first = web.wait_for(2)
-        edit(path, module, '"app.pykvd"', '"app.pykvd", pykvd.Config(max_txn_ops=99)')
+        opening = 'open("app.pykvd", pykvd.Config(max_txn_ops=99))'
+        edit(path, module, 'connect(default="file:app.pykvd")', opening)
         web.process.send_signal(signal.SIGHUP)
         web.wait_for(2, besides=first)
         web.check_counter()

@@ -48,7 +48,7 @@ def test_the_shop_example_handles_orders_sessions_and_flags_across_a_restart(pat
         wait_until(lambda: order(alice, 1) == repeated, "the store's restart", pause=0.3)
         db.existing_lease(db.get(f"sessions/{bob}").lease).revoke()
         assert order(bob, 2)[0] == 401
-        db.put("flags/closed", "yes")
+        db.put("settings/closed", "true")
         wait_until(lambda: order(alice, 2)[0] == 503, "the flag", pause=0.3)
 
 
@@ -105,7 +105,7 @@ def reports(path):
 
 def worker(path, api):
     url = f"http://127.0.0.1:{api.server_port}"
-    return without_warnings("reports.py", url, cwd=path.parent)
+    return without_warnings("reports.py", url, cwd=path.parent, logs_failed_jobs=True)
 
 
 def test_the_report_example_retries_failed_jobs_with_backoff_and_supports_cancelling(path, reports):

@@ -36,10 +36,11 @@ with pykvd.open("app.pykvd") as whole:
     whole.queue("/shop/queues/old").put("tomorrow", delay=86_400)
 END"""
 
-MOVED_APPLICATION = """(. pykvd-cluster/users/shop/env && /opt/pykvd/bin/python - <<'END'
+MOVED_APPLICATION = """(eval "$(pykvctl auth app shop /shop/ | grep PYKVD_URL=)" &&
+/opt/pykvd/bin/python - <<'END'
 import pykvd
 
-with pykvd.Client.from_env() as whole:
+with pykvd.connect(default="file:app.pykvd") as whole:
     print(whole.namespace("/shop/").get_text("flags/dark"))
 END
 )"""

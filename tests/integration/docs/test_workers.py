@@ -1,237 +1,226 @@
-"""examples/worker.py and examples/nightly.py: several processes, kills and an outage."""
+"""The examples as services: several processes, through kills, outages and a full store."""
 
+import json
 import os
-import runpy
+import shutil
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import count
+from types import SimpleNamespace
 
 import pytest
-import time_machine
 
 import pykvd
-from tests.harness import wait_until
-from tests.integration.daemon.processes import EXAMPLES, running
+from pykvd.client import errors
+from tests.harness import free_port, wait_until
+from tests.harness.certificates import CertificateAuthority
+from tests.integration.cluster.cluster import QUICK, Cluster, Member, ending
+from tests.integration.daemon.processes import BIN, EXAMPLES, kill, running
+from tests.integration.daemon.sites import ask, site
+from tests.integration.daemon.sites import wait_for as wait_for_site
 
 PATIENCE = 120
-
-#: nightly.py without its minute between two checks. The file `night` stands in for the clock, and
-#: the work lasts while the file `busy` exists.
-NIGHTLY = """
-import pathlib, time, nightly
-
-def make_report(night, work=nightly.make_report):
-    nightly.log.info("the run of %s begins", night)
-    while pathlib.Path("busy").exists():
-        time.sleep(0.02)
-    return work(night)
-
-nightly.CHECK_SECONDS = 0.2
-nightly.last_night = pathlib.Path("night").read_text
-nightly.make_report = make_report
-nightly.main()
-"""
+QUOTA = 8 << 20
 
 
 class Workers:
     """Processes of an example, each with its own log."""
 
-    def __init__(self, server, folder, stack):
+    def __init__(self, url, folder, stack):
         self._folder = folder
         self._stack = stack
         self._logs = {}
-        self._environment = os.environ | {
-            "ETCDCTL_ENDPOINTS": server.endpoint,
-            "ETCDCTL_COMMAND_TIMEOUT": "3s",
-            "PYTHONPATH": str(EXAMPLES),
-        }
+        self._environment = os.environ | {"PYKVD_URL": url}
 
-    def start(self, *arguments):
+    def start(self, example, old="", new=""):
+        """Run an example, in which a user has replaced `old` by `new`."""
+        source = (EXAMPLES / example).read_text()
+        assert old in source
         log = self._folder / f"{len(self._logs)}.log"
         options = {"cwd": self._folder, "env": self._environment, "stdout": subprocess.DEVNULL}
         with log.open("w") as stderr:
-            command = running(sys.executable, "-W", "error", *arguments, stderr=stderr, **options)
-            process = self._stack.enter_context(command)
+            command = sys.executable, "-W", "error", "-c", source.replace(old, new)
+            process = self._stack.enter_context(running(*command, stderr=stderr, **options))
         self._logs[process] = log
         return process
 
-    def having_logged(self, text):
-        """The processes that have logged a text, each as often as it has."""
-        logs = self._logs.items()
-        return [process for process, log in logs for _ in range(log.read_text().count(text))]
+    def times_logged(self, text):
+        return sum(log.read_text().count(text) for log in self._logs.values())
 
     def wait_for(self, text, times=1):
-        wait_until(lambda: len(self.having_logged(text)) >= times, text, PATIENCE, pause=0.05)
-        return self.having_logged(text)
+        wait_until(lambda: self.times_logged(text) >= times, text, PATIENCE, pause=0.05)
 
-    def wait_for_each(self, text):
-        """Wait until all processes that were not killed have logged a text."""
-        alive = {process for process in self._logs if process.returncode is None}
-        wait_until(lambda: alive <= set(self.having_logged(text)), text, PATIENCE, pause=0.05)
+    def wait_for_another(self, text):
+        self.wait_for(text, self.times_logged(text) + 1)
 
 
 @pytest.fixture
-def server():
-    with pykvd.serve() as server:
-        yield server
+def db(tmp_path):
+    with pykvd.open(tmp_path / "app.pykvd") as client:
+        yield client
 
 
 @pytest.fixture
-def db(server):
-    with server.client() as client:
-        yield client.namespace("/shop/")
-
-
-@pytest.fixture
-def workers(server, tmp_path):
+def workers(tmp_path):
     with ExitStack() as stack:
-        yield Workers(server, tmp_path, stack)
+        yield Workers("", tmp_path, stack)
 
 
-def kill(process, db, prefix):
-    """End a process, and the oldest lease below a prefix, as its `ttl` would ten seconds later."""
-    process.kill()
-    process.wait()
-    holder = db.range(prefix, prefix=True, sort_by="create_revision")[0]
-    db.existing_lease(holder.lease).revoke()
-
-
-def test_the_worker_example_does_all_jobs_through_a_kill_and_an_outage(server, db, workers):
+def test_the_worker_example_goes_on_after_a_kill_and_a_bad_job_and_ends_at_sigterm(db, workers):
     jobs = db.queue("queues/print")
     db.put("queues/print/first", "20")
-    killed = workers.start(EXAMPLES / "worker.py")
+    killed = workers.start("worker.py")
     workers.wait_for("attempt 1 at b'queues/print/first'")
     killed.kill()
-    killed.wait()
+    db.put("queues/print/bad", "many")
+    other = workers.start("worker.py", "attempts=3", "attempts=3, retry_delay=0")
+    wait_until(lambda: jobs.counts() == (0, 0, 0, 1), "both jobs", PATIENCE, pause=0.1)
+    (bad,) = jobs.failed()
+    assert (bad.error.startswith("ValueError: invalid literal"), bad.pid) == (True, other.pid)
 
-    others = [workers.start(EXAMPLES / "worker.py") for _ in range(2)]
-    jobs.put_many(["3"] * 10)
-    wait_until(lambda: db.count("results/", prefix=True), "a result", PATIENCE)
-    server.stop()
-    workers.wait_for_each("waiting for the store")
-    server.start()
-
-    wait_until(lambda: not any(jobs.counts()), "an empty queue", PATIENCE, pause=0.1)
-    assert db.count("results/", prefix=True) == 11
-    for process in others:
-        process.send_signal(signal.SIGTERM)
-    assert [process.wait(PATIENCE) for process in others] == [0, 0]
-
-
-def test_the_worker_example_uses_up_no_attempt_at_sigterm(db, workers):
-    db.put("queues/print/endless", "100000")
-    for times in range(1, 5):  # more often than the job has attempts
-        process = workers.start(EXAMPLES / "worker.py")
-        workers.wait_for("attempt 1 at", times)
-        process.send_signal(signal.SIGTERM)
-        assert process.wait(PATIENCE) == 0
-    assert db.queue("queues/print").counts() == (1, 0, 0, 0)
-
-
-def changed_worker(old, new):
-    """The arguments that run the example as a user has adapted it."""
-    source = (EXAMPLES / "worker.py").read_text()
-    assert old in source
-    return "-c", f"import os, pykvd\n{source.replace(old, new)}"
-
-
-def test_the_worker_example_finishes_a_job_whose_last_step_meets_sigterm(db, workers):
-    db.put("queues/print/flyer", "1")
-    step = "os.kill(os.getpid(), signal.SIGTERM)"
-    process = workers.start(*changed_worker("time.sleep(0.1)", step))
-    assert process.wait(PATIENCE) == 0
-    assert db.queue("queues/print").counts() == (0, 0, 0, 0)
-    assert db.get_text("results/queues/print/flyer") == "done"
+    db.put("queues/print/last", "10")
+    workers.wait_for("attempt 1 at b'queues/print/last'")
+    other.send_signal(signal.SIGTERM)
+    assert other.wait(PATIENCE) == 0
+    assert db.count("results/", prefix=True) == 2
 
 
 def test_the_worker_example_ends_if_its_embedded_store_is_gone(workers, tmp_path):
     with pykvd.open(tmp_path / "app.pykvd") as client:
-        client.put("/shop/queues/print/flyer", "1")
-        process = workers.start(*changed_worker("Client.from_env()", "pykvd.open('app.pykvd')"))
+        client.put("queues/print/flyer", "1")
+        process = workers.start("worker.py")
         workers.wait_for("attempt 1 at")
     (tmp_path / "app.pykvd").rename(tmp_path / "gone")
     workers.wait_for("PermanentlyUnavailable")
     assert process.wait(PATIENCE) == 1
 
 
-def test_the_worker_example_records_why_a_job_failed_and_goes_on(db, workers):
-    db.put("queues/print/bad", "many")
-    db.put("queues/print/good", "1")
-    workers.start(EXAMPLES / "worker.py")
-    wait_until(lambda: db.get("results/queues/print/good"), "the next job", PATIENCE)
-    assert db.get_text("errors/queues/print/bad").startswith("ValueError(")
-    assert db.get("results/queues/print/bad") is None
+def test_a_program_without_logging_still_sees_its_failed_runs(workers):
+    workers.start("nightly.py", "logging.basicConfig(level=logging.INFO)", "del put")
+    workers.wait_for("NameError")
 
 
-@pytest.mark.parametrize(("pages", "outcome"), [("1", "results/"), ("many", "errors/")])
-def test_the_worker_example_keeps_its_job_at_a_full_quota_and_retries_only_the_write(
-    server, db, workers, pages, outcome
+def test_the_nightly_example_makes_the_report_of_the_last_three_o_clock(db, workers):
+    for _ in range(2):
+        workers.start("nightly.py")
+    run = json.loads(
+        wait_until(lambda: db.get_text("schedules/report/last-run"), "a run", PATIENCE)
+    )
+    assert run["period"].endswith("T03:00:00+00:00")
+    assert db.get(f"reports/{run['period']}").version == 1
+
+
+class TlsMember(Member):
+    """A member with a second client port, for TLS."""
+
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.tls_endpoint = f"127.0.0.1:{free_port()}"
+
+    def _addresses(self):
+        both = f"--listen-client-urls={self.url},https://{self.tls_endpoint}"
+        return [both if "listen-client" in each else each for each in super()._addresses()]
+
+
+class TlsCluster(Cluster):
+    def make_member(self, name):
+        return TlsMember(name, self.home / name, self.flags)
+
+
+@contextmanager
+def three_members(folder):
+    authority = CertificateAuthority(folder / "ca")
+    own, user = authority.issue("member"), authority.issue("shop")
+    flags = [f"--cert-file={own.cert}", f"--key-file={own.key}", "--client-cert-auth"]
+    flags += [f"--trusted-ca-file={authority.file}", f"--quota-backend-bytes={QUOTA}", *QUICK]
+    with ending(cluster := TlsCluster(folder, "abc", flags)):
+        cluster.start()
+        hosts = ",".join(member.tls_endpoint for member in cluster)
+        yield SimpleNamespace(
+            url=f"pykvds://{hosts}?ca={authority.file}&cert={user.cert}&key={user.key}&",
+            kill_leader=lambda: cluster.leader().kill(),
+            stop=lambda: [member.kill() for member in cluster.running],
+            resume=cluster.heal,
+        )
+
+
+@contextmanager
+def one_directory(folder):
+    path = folder / "store.pykvd"
+
+    def send(number):
+        os.kill(int((path / "daemon/pid").read_text()), number)
+
+    with pykvd.open(path, pykvd.Config(quota_backend_bytes=QUOTA)):
+        try:
+            yield SimpleNamespace(
+                url=f"file://{path}?",
+                kill_leader=lambda: kill(path),
+                stop=lambda: send(signal.SIGSTOP),
+                resume=lambda: send(signal.SIGCONT),
+            )
+        finally:
+            send(signal.SIGCONT)
+
+
+def fill(db):
+    for size in (100_000, 100):
+        with suppress(errors.NoSpace):
+            for number in count():
+                db.put(f"ballast/{size}/{number}", bytes(size))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("make_store", [one_directory, three_members])
+def test_the_examples_outlast_a_killed_leader_an_outage_and_a_full_store(
+    make_store, tmp_path, monkeypatch
 ):
-    db.put("queues/print/flyer", pages)
-    with server.client() as client:
-        client.quotas.set("/shop/", max_keys=1)
-        wait_until(lambda: not client.quotas.list()[0].counting, "the quota", PATIENCE)
-        stopped = workers.start(EXAMPLES / "worker.py")
-        workers.wait_for("waiting for the store")
-        stopped.send_signal(signal.SIGTERM)
-        assert stopped.wait(PATIENCE) == 0
+    shutil.copy(EXAMPLES / "shop.py", tmp_path)
+    with make_store(tmp_path) as store, ExitStack() as stack:
+        url = f"{store.url}namespace=/shop/"
+        db = stack.enter_context(pykvd.connect(f"{url}&timeout=60"))
+        monkeypatch.setenv("PYKVD_URL", f"{url}&timeout=3")
+        command = BIN / "uvicorn", "--port=PORT", "shop:app"
+        web = stack.enter_context(site(tmp_path / "site", *command))
+        workers = Workers(os.environ["PYKVD_URL"], tmp_path, stack)
+        often = '__import__("datetime").timedelta(seconds=2)'
+        services = [workers.start("worker.py") for _ in range(2)]
+        services += [workers.start("nightly.py", '"0 3 * * *"', often) for _ in range(2)]
+        wait_for_site(web)
+        session = json.loads(ask(web, "POST", "/login/alice")[1])
+        jobs = db.queue("queues/print")
 
-        process = workers.start(EXAMPLES / "worker.py")
-        wait_until(lambda: process in workers.having_logged("waiting for"), "a wait", PATIENCE)
-        assert db.queue("queues/print").counts().claimed == 1
-        client.quotas.delete("/shop/")
-    wait_until(lambda: db.get(f"{outcome}queues/print/flyer"), "the outcome", PATIENCE)
-    assert db.get(f"{outcome}queues/print/flyer").lease
-    assert workers.having_logged("attempt 1 at") == workers.having_logged("attempt ")
-    assert workers.having_logged("attempt ") == [stopped, process]
+        def begin_jobs():
+            jobs.put_many(["10"] * 6)
+            workers.wait_for_another("attempt 1 at")
 
+        def check_services():
+            wait_until(lambda: not any(jobs.counts()), "all jobs", PATIENCE, pause=0.2)
+            workers.wait_for_another("is done")
+            for closed, status in (("True", 503), ("false", 200)):
+                db.put("settings/closed", closed)
+                order = "POST", "/orders/tea", {"Session": session, "Idempotency-Key": "1"}
+                wait_until(lambda: ask(web, *order)[0] == status, "the setting", pause=0.3)  # noqa: B023
 
-def test_the_nightly_example_records_one_run_a_night_through_a_kill_and_an_outage(
-    server, db, workers, tmp_path
-):
-    def begin(night):
-        (tmp_path / "next").write_text(night)
-        (tmp_path / "next").replace(tmp_path / "night")
+        begin_jobs()
+        store.kill_leader()
+        check_services()
 
-    def wait_for_further_checks():
-        revision = db.range("nightly/").revision
-        # Each check takes and releases the lock.
-        wait_until(lambda: db.range("nightly/").revision > revision + 20, "checks", PATIENCE)
+        begin_jobs()
+        store.stop()
+        workers.wait_for_another("the schedule 'schedules/report' is waiting for the store")
+        workers.wait_for("the job b'queues/print/")
+        store.resume()
+        check_services()
 
-    begin("2030-01-01")
-    for _ in range(3):
-        workers.start("-c", NIGHTLY)
-    workers.wait_for("2030-01-01 is done")
-    wait_for_further_checks()
-    assert len(workers.having_logged("2030-01-01 begins")) == 1
+        jobs.put_many(["10"] * 6, delay=15)
+        fill(db)
+        workers.wait_for_another("space exceeded")
+        db.compact(db.delete("ballast/", prefix=True).revision)
+        check_services()
 
-    (busy := tmp_path / "busy").touch()
-    begin("2030-01-02")
-    (first,) = workers.wait_for("2030-01-02 begins")
-    kill(first, db, "locks/nightly/")
-    workers.wait_for("2030-01-02 begins", 2)
-    # The second worker loses its lock, and goes on beside the third.
-    db.delete(db.range("locks/nightly/", prefix=True, sort_by="create_revision")[0].key)
-    workers.wait_for("2030-01-02 begins", 3)
-    busy.unlink()
-    workers.wait_for("2030-01-02 is done")
-
-    failures = len(workers.wait_for("trying again later"))
-    server.stop()
-    begin("2030-01-03")
-    workers.wait_for("trying again later", failures + 1)
-    server.start()
-    wait_until(lambda: db.get("reports/2030-01-03"), "the third night", PATIENCE)
-
-    begin("2030-01-02")  # a clock that is behind
-    wait_for_further_checks()
-    assert [each.version for each in db.range("reports/", prefix=True)] == [1, 1, 1]
-    assert db.get_text("nightly/last-run") == "2030-01-03"
-
-
-@pytest.mark.parametrize(("now", "night"), [("02:59", "2030-01-01"), ("03:00", "2030-01-02")])
-def test_the_night_of_the_nightly_example_begins_at_three(now, night):
-    last_night = runpy.run_path(str(EXAMPLES / "nightly.py"))["last_night"]
-    with time_machine.travel(f"2030-01-02T{now}+00:00", tick=False):
-        assert last_night() == night
+        assert db.count("results/", prefix=True) == 18
+        assert [each.poll() for each in services] == [None] * 4

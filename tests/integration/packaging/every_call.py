@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from contextlib import closing
+from datetime import timedelta
 from importlib.util import find_spec
 
 from blocked import Making
@@ -118,6 +119,8 @@ def coordinate(client):
     election.proclaim("second")
     election.resign()
     assert client.lead("locks/d", work_async if KIND == "async" else lambda term: term.sleep(0.001))
+    stop = threading.Event()
+    client.schedule("schedules/a", timedelta(hours=1), lambda *_: stop.set(), stop=stop)
     barrier, double = client.barrier("barrier"), client.double_barrier("locks/e", 1)
     barrier.hold()
     barrier.release()
@@ -145,6 +148,15 @@ def use_queues(make_queue, client, *priority):
     refused(KeyError, fail)
     assert claimed.put_back(claimed.failed()[0])
     assert claimed.counts().waiting == 1
+    stop = threading.Event()
+
+    def handle(job):
+        stop.set()
+        assert job.held() is not None
+        return job.progress("done")
+
+    claimed.work(handle, stop=stop)
+    assert not any(claimed.counts())
 
 
 def add_users(auth):

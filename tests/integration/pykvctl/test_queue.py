@@ -1,10 +1,14 @@
 """`pykvctl queue` beside the library's queues, on both servers."""
 
 import json
+import os
 import signal
+import subprocess
+import sys
+import threading
 from base64 import b64decode
 from contextlib import suppress
-from socket import create_server
+from socket import create_server, gethostname
 from uuid import uuid4
 
 import pytest
@@ -13,6 +17,7 @@ import pykvd
 from pykvd.client.recipes.queue import BaseQueue
 from tests.harness import PYKVD, running
 from tests.harness.completion import offered
+from tests.harness.releases import released
 from tests.integration.pykvctl.past import Cli
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.terminals import on_pty
@@ -67,6 +72,56 @@ def test_queue_failed_lists_items_with_control_bytes_escaped(cli, client, name):
     assert '"\\x1b[2J\\xff\\n"' in cli("queue", "failed", name, "-wtable")
     (shown,) = json.loads(cli("queue", "failed", name, "-wjson", "--limit=1"))["items"]
     assert (b64decode(shown["key"]), b64decode(shown["value"])) == (items[0].key, items[0].value)
+
+
+def with_recorded_error(queue):
+    stop = threading.Event()
+
+    def handler(_):
+        stop.set()
+        raise ValueError("two\nlines")
+
+    queue.put("bad")
+    queue.work(handler, attempts=1, stop=stop)
+    return queue
+
+
+def test_queue_failed_shows_the_error_host_and_process_of_a_job(cli, client, name):
+    queue = with_recorded_error(with_failed(client.queue(name), "older"))
+    older, newer = cli("queue", "failed", name).splitlines()
+    assert older.split("\t")[1:] == ['"older"']
+    origin = [f'"{gethostname()}"', str(os.getpid())]
+    assert newer.split("\t")[1:] == ['"bad"', '"ValueError: two\\nlines"', *origin]
+    assert "ERROR" in cli("queue", "failed", name, "-wtable")
+    older, newer = json.loads(cli("queue", "failed", name, "-wjson"))["items"]
+    assert ("error" in older, newer["error"]) == (False, "ValueError: two\nlines")
+    cli("queue", "retry", name, queue.failed()[1].key.decode())
+    assert client.count(f"__failed/{name}", prefix=True) == 1
+
+
+OLD_WORKER = """
+import sys
+sys.path.insert(0, sys.argv[1])
+import pykvd
+assert pykvd.__version__ == "0.14.1"
+with pykvd.Client(sys.argv[2], timeout=60) as client:
+    queue = client.queue(sys.argv[3])
+    (failed,) = queue.failed()
+    assert (failed.value, queue.counts()) == (b"bad", (0, 0, 0, 1))
+    assert queue.put_back(failed)
+    try:
+        with queue.claim(attempts=1) as item:
+            raise KeyError
+    except KeyError:
+        assert (item, queue.counts()) == (b"bad", (0, 0, 0, 1))
+"""
+
+
+def test_a_worker_of_0_14_1_is_not_confused_by_recorded_errors(server, client, name, tmp_path):
+    released("0.14.1", tmp_path)
+    queue = with_recorded_error(client.queue(name))
+    subprocess.run([sys.executable, "-c", OLD_WORKER, tmp_path, server.endpoint, name], check=True)
+    assert [(each.value, each.error) for each in queue.failed()] == [(b"bad", None)]
 
 
 def test_queue_retry_requeues_a_single_item_by_the_key_that_queue_failed_prints(cli, client, name):
