@@ -110,7 +110,8 @@ class Schedule(Generic[L]):
         holders = get(self._lock_name + b"/", prefix=True, limit=1)
         done = yield from commit(self._engine, Draft().then(get(self._last_run), holders))
         record, holder = map(pair_of, done.responses)
-        return (self._period_of(record) if record else None), holder is not None
+        # A key without a lease, as an import leaves it, is for the lock to report.
+        return (self._period_of(record) if record else None), bool(holder and holder.lease)
 
     def _period_of(self, record: KeyValue) -> datetime:
         with contextlib.suppress(ValueError):
@@ -154,9 +155,7 @@ class Schedule(Generic[L]):
         while True:
             try:
                 if not (yield from commit_spare(self._engine, draft, None)):
-                    jobs_logger().warning(
-                        "the run of %s for %s has lost its lock", self._what, period
-                    )
+                    jobs_logger().warning("the run of %s for %s lost its lock", self._what, period)
             except errors.EtcdError as error:
                 is_last_try = not self.pace.goes_on()
                 yield from self.pace.outlast(error)

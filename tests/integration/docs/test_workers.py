@@ -105,9 +105,8 @@ def test_a_program_without_logging_still_sees_its_failed_runs(workers):
 def test_the_nightly_example_makes_the_report_of_the_last_three_o_clock(db, workers):
     for _ in range(2):
         workers.start("nightly.py")
-    run = json.loads(
-        wait_until(lambda: db.get_text("schedules/report/last-run"), "a run", PATIENCE)
-    )
+    wait_until(lambda: db.get("schedules/report/last-run"), "a run", PATIENCE)
+    run = db.get_json("schedules/report/last-run")
     assert run["period"].endswith("T03:00:00+00:00")
     assert db.get(f"reports/{run['period']}").version == 1
 
@@ -131,7 +130,7 @@ class TlsCluster(Cluster):
 
 @contextmanager
 def three_members(folder):
-    authority = CertificateAuthority(folder / "ca")
+    authority = CertificateAuthority(folder)
     own, user = authority.issue("member"), authority.issue("shop")
     flags = [f"--cert-file={own.cert}", f"--key-file={own.key}", "--client-cert-auth"]
     flags += [f"--trusted-ca-file={authority.file}", f"--quota-backend-bytes={QUOTA}", *QUICK]
