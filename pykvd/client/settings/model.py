@@ -71,16 +71,21 @@ class SettingsModel(Generic[M]):
         merged = {name: data for name, data in {**stored, **writes}.items() if data is not None}
         result = self.parse(merged)
         for name, value in changes.items():
-            if value is None and getattr(result, name) is not None:
+            read = getattr(result, name)
+            if value is None and read is not None:
                 raise ValueError(f"{name}: None would be read as the text 'null'")
+            # A field such as `list[str] | str` accepts the JSON of a list as plain text.
+            if isinstance(read, str) and read.encode() == writes[name] == _json(value):
+                raise ValueError(
+                    f"{name}: the {type(value).__name__} would be read as text, because the "
+                    "field's type allows text"
+                )
         return writes
 
     def _encoded(self, name: str, value: object) -> bytes | None:
         if value is None and self.defaults[name] is None:
             return None
-        if hasattr(value, "get_secret_value"):
-            value = value.get_secret_value()
-        data = to_json(value, by_alias=False)
+        data = _json(value)
         if isinstance(text := from_json(data), str):
             return text.encode()
         formats.refuse_masked(name, data)
@@ -102,3 +107,9 @@ class SettingsModel(Generic[M]):
             faults = [([], f"the model raises {type(error).__name__}")]
         text = "; ".join(f"{quoted(self.key('.'.join(place)))}: {why}" for place, why in faults)
         raise InvalidSettings(text, [place[0] for place, _ in faults if place])
+
+
+def _json(value: object) -> bytes:
+    if hasattr(value, "get_secret_value"):
+        value = value.get_secret_value()
+    return to_json(value, by_alias=False)

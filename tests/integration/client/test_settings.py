@@ -137,3 +137,19 @@ def test_put_json_takes_dataclasses_and_models_but_stores_no_masked_secret(clien
         client.put_json(name, Strict(Rate=1, token=pydantic.SecretStr("abc")))
     with pytest.raises(TypeError, match="not JSON serializable"):
         client.put_json(name, Limits)
+
+
+def test_an_update_is_refused_if_its_field_would_read_it_as_text(client, name):
+    @dataclass
+    class Web:
+        origins: list[str] | str = "*"
+        workers: int | str = "auto"
+
+    with client.settings(name, Web) as settings:
+        with pytest.raises(ValueError, match="origins: the list would be read as text"):
+            settings.update(origins=["a", "b"])
+        with pytest.raises(ValueError, match="workers: the int would be read as text"):
+            settings.update(workers=5)
+        assert client.count(name, prefix=True) == 0
+        settings.update(origins='["a"]', workers="5")
+        assert settings.value == Web('["a"]', "5")
