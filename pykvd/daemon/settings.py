@@ -25,7 +25,7 @@ from pykvd.config.paths import with_absolute_paths
 from pykvd.config.urls import parse_address
 from pykvd.daemon.changes import CLUSTER
 from pykvd.daemon.protections import check_peers, omitted_protections
-from pykvd.daemon.protocol import Hello, OpenError, compatible
+from pykvd.daemon.protocol import Hello, OpenError, compatible, stored_settings
 
 if TYPE_CHECKING:
     from pykvd.common.files.pinned_paths import Pins
@@ -64,8 +64,11 @@ def protected_settings(files: Files, config: Config) -> Settings:
     settings = settings_of(config)
     try:
         last = remembered(files, Hello("application", VERSION))
-    # Settings that are damaged, or that belong to the original of a copy, must not be used.
-    except (OSError, formats.NewerFormatError):
+    # A copy must not use the files of its original, but it has the same history to keep.
+    except OSError:
+        stored = stored_settings(files)
+        last = {name: stored[name] for name in stored if name.startswith("auto_compaction_")}
+    except formats.NewerFormatError:
         last = {}
     kept = omitted_protections(last, settings, vars(config)["_named"])
     check_peers(settings | kept)

@@ -73,6 +73,12 @@ def test_a_copy_of_a_directory_does_not_write_to_the_archive_of_the_original(ope
     assert opened(BACKUPS, Config(), is_copy=True) == ({}, [])
 
 
+def test_a_copy_of_a_directory_keeps_its_history(opened):
+    settings, (warning,) = opened(BACKUPS | TLS | HISTORY, Config(), is_copy=True)
+    assert settings == HISTORY
+    assert "keeps its auto_compaction_mode, auto_compaction_retention, which" in warning
+
+
 def test_naming_a_default_does_not_make_a_config_differ():
     assert len({Config(backup_to=""), Config()}) == 1
 
