@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import warnings
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
 from types import SimpleNamespace
@@ -218,7 +219,10 @@ def test_the_examples_outlast_a_killed_leader_an_outage_and_a_full_store(
         jobs.put_many(["10"] * 6, delay=15)
         fill(db)
         workers.wait_for_another("space exceeded")
-        db.compact(db.delete("ballast/", prefix=True).revision)
+        db.compact(db.delete("ballast/", prefix=True).revision, physical=True)
+        with warnings.catch_warnings(action="ignore"):  # that the other members are still full
+            for endpoint in db.endpoints:
+                db.maintenance.defragment(endpoint)
         check_services()
 
         assert db.count("results/", prefix=True) == 18
