@@ -9,7 +9,7 @@ import logging
 from datetime import datetime
 
 import pykvd
-from pykvd.client import Condition, put
+from pykvd.client.txn import Condition, put
 
 
 def make_report(night: datetime, held: Condition) -> None:

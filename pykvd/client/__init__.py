@@ -86,7 +86,6 @@ if TYPE_CHECKING:
     from pykvd.client.sync.stm import STM
     from pykvd.client.sync.watch import Watch
     from pykvd.client.txn import (
-        Condition,
         create_revision,
         delete,
         get,
@@ -145,7 +144,6 @@ __all__ = [
     "Client",
     "ClientClosed",
     "Compacted",
-    "Condition",
     "DeadLetter",
     "DeadlineExceeded",
     "DeleteResult",
@@ -241,7 +239,6 @@ _HOMES = {
     "ClientClosed": "errors",
     "Compacted": "errors",
     "DeadlineExceeded": "errors",
-    "Condition": "txn",
     "DeadLetter": "values",
     "DeleteResult": "values",
     "Deletion": "values",

@@ -72,7 +72,7 @@ def test_the_client_distributions_dependencies_match_the_libraries_it_imports(im
     libraries = tops - sys.stdlib_module_names - PACKAGES.keys()
     project = CLIENT["project"]
     extras = project["optional-dependencies"]
-    required = project["dependencies"] + extras["pykvctl"] + extras["settings"] + extras["tracing"]
+    required = [*project["dependencies"], *(each for extra in extras.values() for each in extra)]
     assert {DISTRIBUTIONS.get(name, name) for name in libraries} == {
         re.split("[<>=]", each)[0] for each in required
     }

@@ -12,5 +12,6 @@ VALID: dict[str, object] = {
     "role": "r", "password": "p", "priority": 1, "prefix": "p",
     "mapping": {"k": "v"}, "keys": ["k"], "expected": "e", "time": 2e9, "work": print,
     "n": 2, "item": None, "values": ["v"], "path": os.devnull,
+    "handler": print, "when": "0 3 * * *",
 }  # fmt: skip
 KINDS = {"arm": "NOSPACE", "disarm": "NOSPACE"}
