@@ -111,7 +111,8 @@ def read_file(path: str) -> Settings:
 
 
 def _load(path: str) -> list[_FileEntry]:
-    text = _read_text(path)
+    # libyaml refuses a tab even before a comment or on an empty line, where editors leave them.
+    text = re.sub(r"(?m)^ *\t[ \t]*(?=#|\r?$)", "", _read_text(path))
     try:
         entries = _parse(path, text)
     except ConfigError:

@@ -7,8 +7,8 @@ import re
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import unquote
 
-from pykvd.client.core.view import check_prefix
 from pykvd.client.wire.endpoint import Endpoint, EndpointError
+from pykvd.common.etcd.keyrange import ends_within_name
 from pykvd.common.gotext.durations import SECOND, parse_duration
 
 if TYPE_CHECKING:
@@ -66,7 +66,11 @@ def _parse(url: str) -> Target:
         raise ValueError(f"no path may follow the hosts: use ?namespace=PREFIX{_ESCAPING}")
     parameters = _parameters(scheme, query)
     namespace = parameters.get("namespace", "")
-    check_prefix(namespace or None)
+    if ends_within_name(namespace.encode()):
+        raise ValueError(
+            "the namespace ends within a name. If it has keys already, a slash would hide them: "
+            "call `namespace(prefix, any_prefix=True)` on the client instead. Otherwise add a slash"
+        )
     arguments: dict[str, Any] = {}
     if "timeout" in parameters:
         arguments["timeout"] = _seconds(parameters["timeout"])

@@ -281,6 +281,8 @@ class Replica(Generic[V]):
         except Exception as error:  # noqa: BLE001 - one bad value must not end the mirror
             # Name only the error's type, since its text may quote a secret value.
             reason = f"`decode` raises {type(error).__name__} for the value of {quoted(found.key)}"
+        # Python shows a warning only once, so each further value is logged.
+        logger().warning("%s", reason)
         last = self.data.get(self._name(found), _ABSENT)
         if last is _ABSENT or type(last) is _Undecodable:
             warn_caller(f"{reason}; reading that key of the mirror raises", may_raise=False)

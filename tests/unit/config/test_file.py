@@ -297,3 +297,8 @@ def test_an_unquoted_value_with_yaml_syntax_characters_logs_advice_to_quote_it(
 def test_a_template_with_an_anchor_is_recognized_behind_letters_of_several_bytes(tmp_path):
     text = "# größer\r\nbase: &base\r\n  cert-file: c\r\nname: é\r\n---\r\n"
     assert load(tmp_path, text).name == "é"
+
+
+def test_a_tab_may_stand_on_an_empty_line_and_before_a_comment(tmp_path):
+    config = load(tmp_path, "name: a\r\n\t\r\n\t# why\n \t\nmax-txn-ops: 5\n\t")
+    assert (config.name, config.max_txn_ops) == ("a", 5)
