@@ -39,6 +39,8 @@ STANDBY_POLL: Final = 1.0
 """Seconds between two looks at a run that another process makes."""
 IDLE_POLL: Final = 60.0
 """The most seconds between two looks at the clock and at the last run, since both can be set."""
+REPEAT_MAX: Final = 30.0
+"""The most seconds until a process repeats a run that has failed."""
 SKEW: Final = timedelta(minutes=1)
 """Clocks that differ by less are not reported."""
 
@@ -144,7 +146,7 @@ class Schedule(Generic[L]):
         if isinstance(failure, Exception):
             text = "the run of %s for %s has failed, and will be repeated"
             jobs_logger().warning(text, self._what, self._period.isoformat(), exc_info=failure)
-            yield from self.pace.back_off()
+            yield from self.pace.back_off(REPEAT_MAX)
 
     def _record(self) -> Plan[None]:
         """Write the period while the lock is kept, through outages and a full store."""

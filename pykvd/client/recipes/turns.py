@@ -24,7 +24,8 @@ TTL: Final = 20
 """Seconds after a process's death until its job or run is free for another process."""
 STOP_POLL: Final = 0.25
 """Seconds between two looks at `stop` during a sleep."""
-BACKOFF_MAX: Final = 30.0
+BACKOFF_MAX: Final = 4.0
+"""The most seconds between two tries to reach the store."""
 _TRANSIENT: Final = (
     errors.Unavailable,
     errors.NoSpace,
@@ -69,6 +70,8 @@ class Pace:
         self._what = what
         self._stop = stop
         self._backoff = 0.0
+        self.backed_off = 0.0
+        """The seconds of all backoffs since the last success."""
 
     def goes_on(self) -> bool:
         """Whether `stop` is not set."""
@@ -83,18 +86,19 @@ class Pace:
     def back_off(self, most: float = BACKOFF_MAX) -> Plan[None]:
         """Sleep after a failure, twice as long as after the one before."""
         self._backoff = min(2 * self._backoff or 0.5, most)
+        self.backed_off += self._backoff
         return self.sleep(self._backoff)
 
     def succeeded(self) -> None:
         """Make the next backoff short again."""
-        self._backoff = 0.0
+        self._backoff = self.backed_off = 0.0
 
     def outlast(self, error: Exception) -> Plan[None]:
         """Log a transient error and back off; raise any other error."""
         if not is_transient(error):
             raise error
         jobs_logger().warning("%s is waiting for the store: %s", self._what, str(error))
-        yield from self.back_off(4.0)
+        yield from self.back_off()
 
     def unless_stopped(self, plan: Plan[T], may_stop: Callable[[], bool]) -> Plan[T | None]:
         """Run `plan`; return None instead of a wait that begins after `stop`, if it `may_stop`."""

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from pykvd.common.clocks import Duration
 
 STORE_DELAY: Final = 10
-"""Seconds for which other items pass an item whose handler has met an outage or a full store."""
+"""The least seconds that an item is hidden after its handler has met an outage or a full store."""
+STORE_DELAY_MAX: Final = 300
 
 
 def progress(claim: Claim[L], value: bytes) -> Plan[bool]:
@@ -143,11 +144,7 @@ class JobTurn(Generic[L]):
             if failure is None:
                 yield from claim.end(done=True)
             elif is_transient(failure) and isinstance(failure, errors.Unavailable | errors.NoSpace):
-                jobs_logger().warning(
-                    "the job %r is waiting for the store: %s", claim.key, str(failure)
-                )
-                yield from claim.give_back(STORE_DELAY)
-                yield from self._pace.back_off()
+                yield from self._wait_for_store(failure)
                 return
             else:
                 yield from self._fail(failure)
@@ -161,6 +158,14 @@ class JobTurn(Generic[L]):
             jobs_logger().warning(
                 "the job %r has lost its claim; another worker may have had it", claim.key
             )
+
+    def _wait_for_store(self, error: errors.EtcdError) -> Plan[None]:
+        jobs_logger().warning("the job %r is waiting for the store: %s", self.claim.key, str(error))
+        # The item keeps its place in the queue. Its delay must outgrow the worker's backoffs, or a
+        # few jobs that always fail so would be free again at each claim, and block all others.
+        delay = STORE_DELAY + int(self._pace.backed_off)
+        yield from self.claim.give_back(min(delay, STORE_DELAY_MAX))
+        yield from self._pace.back_off()
 
     def _fail(self, failure: BaseException) -> Plan[None]:
         claim = self.claim

@@ -147,6 +147,25 @@ def test_a_handler_that_meets_a_full_quota_uses_no_attempt_and_lets_other_jobs_p
     assert len(seen) > 4
 
 
+@pytest.mark.parametrize(("error", "stuck"), [(errors.NoSpace, 1), (errors.DeadlineExceeded, 12)])
+def test_jobs_that_always_wait_for_the_store_do_not_block_a_later_job(world, error, stuck):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        stop = asyncio.Event()
+
+        async def handler(job):
+            if job.value == b"stuck":
+                raise error
+            stop.set()
+
+        await queue.put_many(["stuck"] * stuck)
+        await queue.put("later", delay=70)
+        await asyncio.wait_for(queue.work(handler, attempts=1, stop=stop), 150)
+        counts = await queue.counts()
+        assert (counts.waiting + counts.delayed, counts.failed) == (stuck, 0)
+
+
 @both_clients
 def test_bad_arguments_of_work_are_refused_before_a_job_is_claimed(world, kind):
     def generator(_):
