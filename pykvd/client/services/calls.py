@@ -13,7 +13,7 @@ from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.steps import Pause, mapped
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import advice, expiring, rescue_reports, surveying
-from pykvd.client.services.listing import LARGEST_PAGE, Listing
+from pykvd.client.services.listing import Listing
 from pykvd.client.services.paging import advance_page
 from pykvd.client.values import (
     Alarm,
@@ -153,7 +153,7 @@ def children(engine: Engine, prefix: arguments.Data, timeout: Duration | None) -
         parent += b"/"
     listing = Listing(parent)
     # Both share one request: the scan sets its revision, and the listing where it goes on.
-    scan = Scan(engine, listing.request, LARGEST_PAGE, timeout)
+    scan = Scan(engine, listing.request, listing.request.limit, timeout)
 
     def plan() -> Plan[list[bytes]]:
         while not scan.done:

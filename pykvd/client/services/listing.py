@@ -7,9 +7,8 @@ from typing import Final
 from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 from pykvd.pb import rpc_pb2 as rpc
 
-#: The most keys that a page reads for each child that the page before it has found.
-KEYS_PER_CHILD: Final = 64
-LARGEST_PAGE: Final = 1000
+PAGE: Final = 1000
+"""The most keys that one request reads; small children share a request."""
 
 
 class Listing:
@@ -27,7 +26,7 @@ class Listing:
             range_end=prefix_end(prefix),
             keys_only=True,
             serializable=serializable,
-            limit=KEYS_PER_CHILD,
+            limit=PAGE,
         )
         """The request for the next page."""
 
@@ -39,4 +38,3 @@ class Listing:
         found = list(dict.fromkeys(key[: end or None] for key, end in zip(keys, ends, strict=True)))
         self.children += found
         self.request.key = prefix_end(found[-1]) if ends[-1] else found[-1] + b"\0"
-        self.request.limit = min(KEYS_PER_CHILD * len(found), LARGEST_PAGE)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from pykvd.client.services import listing
 from pykvd.client.services.listing import Listing
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.terminals import on_pty
@@ -28,6 +29,7 @@ def test_children_are_the_keys_and_the_prefixes_of_one_level(client, name):
 
 
 def test_a_listing_skips_the_keys_below_each_child(client, server, name, monkeypatch):
+    monkeypatch.setattr(listing, "PAGE", 64)
     view = client.namespace(name)
     deep = [f"{child}/{number}" for child in "az" for number in range(1000)]
     flat = [f"a0{number:03}" for number in range(200)]
@@ -43,7 +45,16 @@ def test_a_listing_skips_the_keys_below_each_child(client, server, name, monkeyp
     assert len(read) < len(deep) / 5
 
 
+def test_many_small_children_share_a_request(client, name, monkeypatch):
+    client.put_many({f"{name}{child}/{number}": "" for child in range(9) for number in range(100)})
+    pages = []
+    add = Listing.add
+    monkeypatch.setattr(Listing, "add", lambda self, keys: (pages.append(keys), add(self, keys)))
+    assert (len(client.children(name)), len(pages)) == (9, 1)
+
+
 def test_all_pages_of_a_listing_are_of_one_revision(client, server, name, monkeypatch):
+    monkeypatch.setattr(listing, "PAGE", 64)
     client.put_many({f"{name}a/{number}": "" for number in range(100)})
     add = Listing.add
 
