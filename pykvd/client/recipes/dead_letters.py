@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import socket
 import traceback
 from typing import TYPE_CHECKING, Final
@@ -33,11 +34,15 @@ ERROR_MAX: Final = 1000
 NO_REPORT: Final = json.dumps(
     {"format": FORMAT, "error": "the last attempt has reported no error; its worker may have died"}
 ).encode()
+# Matches a URL's user and password, and the values of its query. Libraries quote URLs in their
+# errors, and a record reaches all readers of the queue, and the backups.
+_SECRET_OF_URL: Final = re.compile(r"""(?<=://)[^\s/]+(?=@)|(?P<name>[?&][\w.-]+=)[^\s&'"]+""")
 
 
 def record_of(failure: BaseException) -> bytes:
     """Return the record of an exception in this process."""
-    error = "".join(traceback.format_exception_only(failure)).strip()[:ERROR_MAX]
+    text = "".join(traceback.format_exception_only(failure)).strip()
+    error = _SECRET_OF_URL.sub(r"\g<name>***", text)[:ERROR_MAX]
     fields = {"format": FORMAT, "error": error, "host": socket.gethostname(), "pid": os.getpid()}
     return json.dumps(fields).encode()
 

@@ -220,6 +220,16 @@ def test_no_record_outlives_its_dead_letter_for_long_and_outer_queues_ignore_rec
         assert not world.store.keys(b"__")
 
 
+def test_a_record_hides_the_credentials_and_parameters_of_urls(world):
+    text = "for a@b.c, why? 'amqp://%s@mq:5672/x' and url: /v1/send?to=%s&api_key=%s (401)"
+
+    @running(world)
+    async def _(client):
+        error = OSError(text % ("app:p@ss", "7", "sk-1"))
+        (letter,) = await make_dead_letters(client.queue("q"), error)
+        assert letter.error == "OSError: " + text % ("***", "***", "***")
+
+
 def test_dead_letters_without_a_readable_record_have_no_error(world):
     @running(world)
     async def _(client):
