@@ -62,7 +62,8 @@ class ClaimedItem:
         """Set `complaint`."""
         self.complaint = (
             f"the item {quoted(self.key)} {reason}, so it is set aside; save progress with "
-            'claim.progress(value), or pass on_rewrite="deliver" if each write is a new job'
+            'job.progress or claim.progress, or use claim(on_rewrite="deliver") if each write is a '
+            "new job"
         )
 
     def is_same_job(self) -> Condition:
