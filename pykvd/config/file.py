@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 _log = get_logger("config")
 
 Keys = tuple[str, ...]
+#: Go's YAML library is a port of libyaml, which PyYAML lacks on platforms without wheels.
+_Loader: Final[type[yaml.SafeLoader]] = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 #: Matches a line of an environment file for systemd or a shell, which users mistake for a
 #: configuration file.
@@ -130,7 +132,7 @@ def _load(path: str) -> list[_FileEntry]:
 def _parse(path: str, text: str) -> list[_FileEntry]:
     try:
         _check_depth(text)
-        loader = yaml.CSafeLoader(text)
+        loader = _Loader(text)
         document = loader.get_node() if loader.check_node() else None
         if isinstance(document, yaml.MappingNode):
             entries = list(_entries(loader, document, (), text))
@@ -160,7 +162,7 @@ def _problem(error: yaml.MarkedYAMLError, text: str) -> str | None:
 def _check_depth(text: str) -> None:
     """Raise RecursionError at deep nesting, where the loader's C code would overflow the stack."""
     depth = 0
-    for event in yaml.parse(text, yaml.CSafeLoader):
+    for event in yaml.parse(text, _Loader):
         if isinstance(event, yaml.DocumentEndEvent):
             return
         if isinstance(event, yaml.CollectionEndEvent):
@@ -204,7 +206,7 @@ def _read_text(path: str) -> str:
 
 
 def _entries(
-    loader: yaml.CSafeLoader, mapping: yaml.MappingNode, above: Keys, text: str
+    loader: yaml.SafeLoader, mapping: yaml.MappingNode, above: Keys, text: str
 ) -> Iterator[_FileEntry]:
     """Yield the values of a YAML mapping and of its known sections, in the file's order."""
     own = list(mapping.value)

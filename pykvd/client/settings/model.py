@@ -15,7 +15,7 @@ try:
     from pydantic_core import from_json, to_json
 except ModuleNotFoundError as missing:
     raise ModuleNotFoundError(
-        "settings need pydantic: run `pip install pydantic`, or install the extra `settings`",
+        f"settings need pydantic, the extra `settings`: {missing}",
         name=missing.name,
     ) from None
 

@@ -58,11 +58,11 @@ def test_worker_processes_do_not_repeat_the_missing_c_extension_warning(tmp_path
         assert sum("crc32c" in line for line in member.log_text().splitlines()) == 1
 
 
-def test_all_modules_except_salvage_import_without_optional_python_modules():
+def test_all_modules_except_salvage_and_settings_import_without_optional_python_modules():
     code = """import pkgutil, pykvd, pykvctl
 for package in (pykvd, pykvctl):
     for each in pkgutil.walk_packages(package.__path__, package.__name__ + "."):
-        if not each.name.endswith(("__main__", "offline.salvage")):
+        if not each.name.endswith(("__main__", "salvage", "settings.live", "settings.model")):
             __import__(each.name)
 pykvd.client.TLS().context"""
     ended = subprocess.run(python(code), capture_output=True, text=True, check=False)
@@ -94,3 +94,9 @@ def test_a_member_exits_with_a_plain_error_if_python_lacks_ssl_or_zlib(module, t
     ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (ended.returncode, "Traceback" in ended.stderr) == (1, False), ended.stderr
     assert f"this Python has no {module.lstrip('_')}: use one" in ended.stderr
+
+
+def test_a_configuration_file_is_read_without_libyaml(tmp_path):
+    (tmp_path / "pykvd.yml").write_text("name: lean")
+    code = "import pykvd; print(pykvd.Config.from_file('pykvd.yml').name)"
+    assert subprocess.check_output(python(code), cwd=tmp_path, text=True) == "lean\n"
