@@ -51,8 +51,8 @@ def read_by_systemd(data):
 @example("# a \\\nA=/b # c \\\n", "; \\\r\nB='x'\xa0")
 def test_systemd_reads_accepted_settings_with_the_same_values_as_pykvctl(shared, own):
     try:
-        shared = settings.decode(shared.encode())
-        typed = settings.typed(shared, "") | settings.typed(settings.decode(own.encode()), "")
+        shared = settings.decode(shared.encode(), "")
+        typed = settings.typed(shared, "") | settings.typed(settings.decode(own.encode(), ""), "")
         data = settings.with_shared(own.encode(), shared, "")
     except CommandError:
         return
@@ -66,5 +66,5 @@ def test_systemd_reads_accepted_settings_with_the_same_values_as_pykvctl(shared,
 @pytest.mark.parametrize("blank", ODD)
 def test_whitespace_around_names_and_values_in_an_environment_file_is_stripped(blank):
     text = "_A_=_/b_\n_B_=_'_x_'_# note\nC=x_y_; note\n".replace("_", blank)
-    data = settings.with_shared(b"", settings.decode(text.encode()), "")
+    data = settings.with_shared(b"", settings.decode(text.encode(), ""), "")
     assert read_by_systemd(data) == {"A": "/b", "B": f"{blank}x{blank}", "C": f"x{blank}y"}

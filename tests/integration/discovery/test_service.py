@@ -86,12 +86,11 @@ def test_three_members_form_a_cluster_through_a_discovery_service(kind: Kind) ->
             assert not late.data.exists()
             assert registered(service.endpoint) == agreed
 
-            own = f"{n2.id:x}"
             n2.stop()
             n2.wipe()  # with its votes and its log: it must not found the cluster again
             n2.spawn()
             assert n2.wait_exit() == 1
-            assert f"member {own} has already been bootstrapped" in n2.messages()
+            assert "the token has been used, but this member has no data" in n2.messages()
 
             service.stop()  # who has data does not ask it
             n3.stop()

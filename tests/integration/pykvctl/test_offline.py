@@ -26,6 +26,7 @@ NOT_OURS = {
     r"^find |^etcdutl (check|backup)": "gone in 3.6",
     r"snapshot save": "saves here: in test_snapshot.py",
     r"restore backup\.db$": "3.6 has a default for --data-dir",
+    r"--bump-revision[ =]\d+$": "needs no --mark-compacted here",
     r"etcdutl defrag$": "defragments the member behind --endpoints here",
     r"etcdutl (hashkv|migrate)": "3.5 does not have it",
 }
@@ -85,6 +86,8 @@ def test_offline_commands_match_etcdutls_recorded_transcript(
             continue
         replayed += 1
         words = step.command.removeprefix("etcdutl ").split()
+        if "restore" in words and "--bump-revision" not in step.command:
+            words.append("--bump-revision=0")  # unlike etcdutl, a restore raises the revision
         with subtests.test(msg=step.command, number=step.number):
             expected, got = comparable(step.outcome), comparable(outcome_of(*run_cli(words, {})))
             assert as_36(got) == as_36(expected)
