@@ -540,7 +540,7 @@ def restore_with_new_token(site, *hosts, more=""):
     "restoring",
     BOTH,
     OTHER_DATA,
-    r"this member with revision 2 \(1 key,.* with no data",
+    r"this member with revision 1000000002 \(1 key,.* with no data",
     in_ci=True,
 )
 def the_others_start_empty_and_the_backup_is_gone(site, hear):
@@ -564,7 +564,7 @@ def the_others_start_empty_and_the_backup_is_gone(site, hear):
         host.wait_ready()
 
 
-@mistake("restoring", STATIC, OTHER_DATA, "with revision 1002 .* with revision 2 ")
+@mistake("restoring", STATIC, OTHER_DATA, "with revision 1002 .* with revision 1000000002 ")
 def one_with_other_flags(site, hear):
     site.lose_all()
     *others, odd = site

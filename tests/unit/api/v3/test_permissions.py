@@ -34,7 +34,7 @@ CLAIMS = {"key": b"q/", "range_end": b"q0"}
 LAST = {b"d\0": b"d", b"\0": b"\xff\xff", b"p0": b"p/\xff\xff", b"q0": b"q/\xff\xff"}
 LEASE, LEASED = 1, (b"l1", b"l2", b"l3")
 #: The holder of the lock or election `p`.
-LEADER = {"name": b"p", "key": b"p/two", "lease": 2, "rev": 2}
+LEADER = {"name": b"p", "key": b"p/2", "lease": 2, "rev": 2}
 PREVIOUS = {"prev_kv": True}
 INVALID = Failure.INVALID_TOKEN.text
 
@@ -67,12 +67,12 @@ ON_KEYS = [
     ("Lease.LeaseRevoke", {"ID": LEASE}, [*map(write, LEASED)]),
     ("Lease.LeaseKeepAlive", {"ID": LEASE}, [*map(write, LEASED)]),
     ("Lease.LeaseTimeToLive", {"ID": LEASE, "keys": True}, [*map(read, LEASED)]),
-    ("Lease.LeaseLeases", {}, [*map(read, LEASED), read(b"p/two")]),
-    ("Lock.Lock", {"name": b"p", "lease": 2}, [write(b"p/two"), read(**PREFIX)]),
+    ("Lease.LeaseLeases", {}, [*map(read, LEASED), read(b"p/2")]),
+    ("Lock.Lock", {"name": b"p", "lease": 2}, [write(b"p/2"), read(**PREFIX)]),
     ("Lock.Unlock", KEY, [write(**KEY)]),
-    ("Election.Campaign", {"name": b"p", "lease": 2}, [write(b"p/two"), read(**PREFIX)]),
-    ("Election.Proclaim", {"leader": LEADER}, [write(b"p/two"), read(b"p/two")]),
-    ("Election.Resign", {"leader": LEADER}, [write(b"p/two"), read(b"p/two")]),
+    ("Election.Campaign", {"name": b"p", "lease": 2}, [write(b"p/2"), read(**PREFIX)]),
+    ("Election.Proclaim", {"leader": LEADER}, [write(b"p/2"), read(b"p/2")]),
+    ("Election.Resign", {"leader": LEADER}, [write(b"p/2"), read(b"p/2")]),
     ("Election.Leader", {"name": b"p"}, [read(**PREFIX)]),
     ("Election.Observe", {"name": b"p"}, [read(**PREFIX)]),
     ("Timeline.History", KEY, [read(**KEY)]),
@@ -137,7 +137,7 @@ async def empty(tmp_path):
 @pytest.fixture
 async def member(empty, monkeypatch):
     monkeypatch.setattr(lease, "STEP", 2)  # so that leases and their keys take several steps
-    for number, keys in {3: [], 2: [b"p/two"], LEASE: LEASED}.items():
+    for number, keys in {3: [], 2: [b"p/2"], LEASE: LEASED}.items():
         await empty.root("Lease.LeaseGrant", ID=number, TTL=600)
         for key in keys:
             await empty.root("KV.Put", key=key, lease=number)
@@ -221,6 +221,7 @@ IS_FREE = CLAIM | {"target": "CREATE", "create_revision": 0}
 async def test_a_dequeue_txn_needs_permission_on_the_whole_queue_prefix_not_only_the_chosen_item(
     member, compare, success, needs
 ):
+    await member.root("KV.DeleteRange", key=b"p/2")  # a lock's key, which no pick takes
     template = rpc.TxnRequest(compare=compare, success=success)
     call = "Writes.Txn", {"request": template, "pick": "BY_KEY"}
     await assert_needs(member, [call], [read(**PREFIX), *needs])
