@@ -10,10 +10,10 @@ PYTEST_DONT_REWRITE: without this word, pytest warns if the module was imported 
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import tempfile
-import warnings
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from types import ModuleType
@@ -46,6 +46,7 @@ def pykvd_server(request: pytest.FixtureRequest) -> Iterator[BackgroundServer]:
     from pykvd.testing.marker import Marker  # noqa: PLC0415
 
     marker = Marker(request, MARKER)
+    _share(marker.data_dir, "member")
     with (
         _home(request, marker.data_dir) as home,
         ExitStack() as ports,
@@ -67,11 +68,8 @@ def pykvd_cluster(request: pytest.FixtureRequest) -> Iterator[BackgroundCluster]
 
     marker = Marker(request, MARKER)
     with _home(request, marker.data_dir) as home:
-        with warnings.catch_warnings():
-            # The marker's directory is for both fixtures, so a store in it is no mistake.
-            warnings.filterwarnings("ignore", ".* holds a single store")
-            cluster = serve_cluster(marker.members, marker.cluster_config(), data_dir=home)
-        with cluster:
+        _share(marker.data_dir, "n1/member")
+        with serve_cluster(marker.members, marker.cluster_config(), data_dir=home) as cluster:
             yield cluster
 
 
@@ -104,6 +102,15 @@ def pykvd_url(pykvd_server: BackgroundServer) -> Iterator[str]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYKVD_URL", url)
         yield url
+
+
+def _share(directory: str | os.PathLike[str] | None, own: str) -> None:
+    """Make a fixture's folder in the marker's directory, which is for both server and cluster.
+
+    Without that folder, data of the other kind would count as a mistake, and be refused.
+    """
+    if directory and os.path.isdir(directory):
+        os.makedirs(os.path.join(directory, own), mode=0o700, exist_ok=True)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -378,8 +378,8 @@ def test_data_kept_from_failed_tests_can_be_reopened_despite_chdir_or_long_test_
                 assert client.get_text("k") == "2"
             with pykvd.serve(data_dir=lone) as server, server.client() as client:
                 assert client.get_text("k") == "lone"
-            with pytest.warns(RuntimeWarning, match="serve_cluster"):
-                pykvd.serve(data_dir=second).close()
+            with pytest.raises(ValueError, match="serve_cluster"):
+                pykvd.serve(data_dir=second)
         """,
         "--pykvd-keep-data=kept",
     )
