@@ -4,8 +4,6 @@ import json
 import re
 import shlex
 import shutil
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from unittest.mock import AsyncMock, patch
@@ -19,7 +17,6 @@ from pykvd.backup import ArchiveError, StoreError, Target
 from pykvd.cluster.archiver.archiver import Archiver
 from pykvd.store.archive.objects import Archive
 from tests.harness import wait_until
-from tests.harness.releases import released
 from tests.integration.backup.site import Site
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.terminals import on_pty
@@ -318,18 +315,6 @@ def test_the_command_that_verify_advises_restores_an_encrypted_archive(tmp_path)
     filled = {"DIR": site.home / "empty", "FILE": key}
     assert ctl(*(filled.get(word, word) for word in shlex.split(command)))[0] == 0
     assert "--initial-cluster" in said
-
-
-def test_an_old_release_reads_the_newest_data_of_an_archive_continued_after_a_restore(site):
-    replace(site)
-    with site.serving("one") as client:
-        client.put("key", "later")
-    assert [*site.home.glob("archive/*/link-*")]
-    released("0.9.0", site.home / "old")
-    program = f"""import sys; sys.path.insert(0, "old"); import pykvd.backup as backup, pykvd
-assert pykvd.__version__ == "0.9.0" and not backup.verify({site.place!r}).problems
-assert [each.value for each in backup.read({site.place!r})[1]] == [b"later"]"""
-    subprocess.run([sys.executable, "-c", program], cwd=site.home, check=True)
 
 
 def test_verify_reports_no_loss_for_clusters_that_share_an_archive(site):

@@ -7,7 +7,7 @@ from tests.integration.pykvctl.runner import run_cli
 
 #: Each of these works with etcdctl 3.7.
 SPELLINGS = [
-    *(":{port}", "http://:{port}", "HTTP://{at}", "http://{at}/v3/x", "http://{at}?a=b"),
+    *(":{port}", "http://:{port}", "HTTP://{at}", "http://{at}/v3"),
     *("http://ann:secret@{at}", " {at} ", "{at},", '"{at}"', '"{at}","http://{at}"', "{at}\r"),
     *("[127.0.0.1]:{port}", "127.0.0.1:+{port}", "unix:s", "unix://s", "unix:{home}/s"),
     "UNIX://{home}/s",
@@ -29,6 +29,10 @@ def test_each_endpoint_spelling_works_for_both_pykvctl_and_the_client(tmp_path, 
             with pykvd.Client.from_env(environ) as client:
                 assert client.get_text("variable") == client.get_text("flag") == each
                 assert "secret" not in str(client.endpoints)
+        # As etcdctl, pykvctl ignores a path; the client refuses it.
+        for rest in ("/v3/x", "?a=b"):
+            environ = {"ETCDCTL_ENDPOINTS": f"http://127.0.0.1:{server.port}{rest}"}
+            assert run_cli(["put", "k", "v"], environ=environ)[0] == b"OK\n"
 
 
 @pytest.mark.parametrize(
