@@ -29,6 +29,10 @@ collect_ignore = ["hosts"]
 collect_ignore += ["platforms"]
 
 _UNIT = Path(__file__).parent / "unit"
+_LONGEST = {
+    *("test_differential.py", "test_drill.py", "test_endings.py", "test_every_way.py"),
+    *("test_simulation.py", "test_slow_link.py", "test_slow_links.py"),
+}
 
 # A busy machine makes an example slow, not wrong; pytest's timeout ends what does not end.
 settings.register_profile(
@@ -91,6 +95,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     }
     # End with the short files of unit tests, so that all workers finish at about the same time.
     place |= {path: at * 0.85 for path, at in place.items() if not path.is_relative_to(_UNIT)}
-    # The longest files would otherwise run alone at the end.
-    place |= {path: 0 for path in place if path.name in {"test_simulation.py", "test_drill.py"}}
+    # The longest files, most of which mainly wait, would otherwise run alone at the end.
+    place |= {path: 0 for path in place if path.name in _LONGEST}
     items.sort(key=lambda item: (place[item.path], item.path))

@@ -37,4 +37,4 @@ def test_a_run_fails_if_its_processes_take_more_cpu_than_the_budget(tmp_path, bu
 
 def test_each_costly_test_exists():
     for file, _, name in (each.partition("::") for each in costly_tests()):
-        assert f"def {name or 'test_'}" in (ROOT / file).read_text()
+        assert "def " + (name.rpartition("::")[2] or "test_") in (ROOT / file).read_text()
