@@ -91,6 +91,8 @@ def test_gunicorn_workers_share_a_store_and_follow_changes_across_a_reload(path,
             db.put("config/greeting", "Hi")
             web.wait_for(1, "Hi")
             db.put("config/greeting", b"no text: \xff")
+            web.wait_for(2, "Hi")  # the last good value
+            db.delete("config/greeting")
             web.wait_for(2, "Hello")
             db.put("config/greeting", "Howdy")
         assert web.wait_for(2, "Howdy") == first
