@@ -197,7 +197,9 @@ class BaseQueue:
             # A compaction came between the reads, so count again.
             except errors.Compacted:
                 if self.engine.clock() >= deadline:
-                    raise
+                    raise errors.DeadlineExceeded(
+                        "compactions have interrupted the count"
+                    ) from None
 
     def _counts(self) -> Plan[QueueCounts]:
         draft = Draft().then(

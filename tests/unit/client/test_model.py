@@ -112,3 +112,8 @@ def test_a_recipe_simulation_with_threads_gives_the_same_trace_for_the_same_seed
     monkeypatch.setattr(request_timings, "perf_counter", count().__next__)  # as on a busy machine
     second.check()
     assert first.lines() == second.lines()
+
+
+@pytest.mark.slow
+def test_a_count_that_compactions_interrupt_until_its_deadline_is_a_timeout():
+    Run(16300397, recipe="queue claim").check()
