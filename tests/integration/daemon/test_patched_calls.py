@@ -90,10 +90,12 @@ class Walk:
         valid = self._valid | {"name": f"n{next(self._numbers)}"}
         valid["timeout"] = 60 if is_client(method.__self__) else 0.2  # only the others wait
         valid["kind"] = KINDS.get(method.__name__, "read")
+        looks = count()
+        valid["stop"] = mock.Mock(is_set=lambda: next(looks) > 5)  # or `work` would never return
         return {
             name: valid.get(name, "x")
             for name, each in inspect.signature(method).parameters.items()
-            if name == "timeout" or (each.default is each.empty and "*" not in str(each))
+            if name in {"timeout", "stop"} or (each.default is each.empty and "*" not in str(each))
         }
 
 
