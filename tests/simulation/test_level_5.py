@@ -150,3 +150,7 @@ def test_all_members_apply_a_learner_add_by_the_proposers_max_learners_setting(p
             process.loop.create_task(change(action))
             script.run(5)
             assert [len(x.node.local.membership.members) for x in script.members] == [count] * 3
+
+
+def test_a_leader_of_0_14_that_has_removed_itself_proposes_no_level_above_its_own():
+    run_world(World(16200105))

@@ -128,6 +128,8 @@ class FeatureLevel:
     def _allowed_level(self, announced: list[Announcement | None]) -> int:
         """Return the highest level that members with these announcements allow."""
         supported = min((each.highest for each in announced if each), default=Level.BASE)
+        # A leader that has removed itself is no longer among the members, which may all be newer.
+        supported = min(supported, HIGHEST)
         if any(holds_back(each, supported) for each in announced):
             return min(supported, LOWEST)
         return supported

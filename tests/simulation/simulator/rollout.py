@@ -62,7 +62,8 @@ def behave_as_0_14(part: FeatureLevel) -> None:
     def allowed_level(announced):
         if not announced or any(holds_back(each, Level.BASE) for each in announced):
             return Level.BASE
-        return min(each.highest for each in announced)
+        # A leader that was removed is no longer among those that announce.
+        return min(Level.V0_7, *(each.highest for each in announced))
 
     part.announcement = old_announcement
     part._allowed_level = allowed_level
