@@ -23,11 +23,17 @@ SLOW_FILE = """() => {
 
 
 def lose_next_reply(page):
+    """Lose the reply to the next write; the page also reads by transactions."""
+    lost = []
+
     def lose(route):
-        route.fetch()
+        if lost or "request_put" not in route.request.post_data:
+            route.continue_()
+            return
+        lost.append(route.fetch())
         route.abort()
 
-    page.route("**/kv/txn", lose, times=1)
+    page.route("**/kv/txn", lose)
 
 
 def test_a_second_press_of_save_leaves_the_conflict_with_its_bytes_and_lease(tab, client):

@@ -46,8 +46,11 @@ class Site:
 
 
 @contextmanager
-def site(path, *command, stop=signal.SIGINT):
-    """Runs a web server beside `path`, stops it with a signal, and checks its output."""
+def site(path, *command, stop=signal.SIGINT, warns=""):
+    """Runs a web server beside `path`, stops it with a signal, and checks its output.
+
+    `warns` is the text of a warning that the test causes.
+    """
     port, log = free_port(), path.with_name("site.log")
     command = [str(word).replace("PORT", str(port)) for word in command]
     with log.open("w") as file, running(*command, cwd=path.parent, stdout=file, stderr=file) as one:
@@ -58,7 +61,8 @@ def site(path, *command, stop=signal.SIGINT):
         finally:
             print(log.read_text())
     assert "Traceback" not in log.read_text()
-    assert "Warning: " not in log.read_text()
+    warnings = [line for line in log.read_text().splitlines() if "Warning: " in line]
+    assert [line for line in warnings if not (warns and warns in line)] == []
 
 
 def ask(web, method, page, headers=None):

@@ -81,7 +81,7 @@ def edit(path, file, old, new):
 def test_gunicorn_workers_share_a_store_and_follow_changes_across_a_reload(path, kind, preload):
     shutil.copy(EXAMPLES / "web.py", path.parent)
     command = (BIN / "gunicorn", "-w2", "-k", kind, *preload, "-b", "127.0.0.1:PORT", "web:app")
-    with site(path, *command, stop=signal.SIGTERM) as web:
+    with site(path, *command, stop=signal.SIGTERM, warns="keeps the last good value") as web:
         first = web.wait_for(2)
         web.check_counter()
         assert starts(path) == 1
