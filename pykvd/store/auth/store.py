@@ -35,7 +35,7 @@ NO_PASSWORD = Code.UNKNOWN, "auth: authentication failed, password was given for
 class Grants:
     """What one user may do with keys, merged from all its roles."""
 
-    __slots__ = ("fingerprint", "is_root", "read", "write")
+    __slots__ = ("fingerprint", "is_root", "read", "roles", "write")
 
     def __init__(self, user: User, roles: list[Role]) -> None:
         digest = sha256(user.SerializeToString(deterministic=True))
@@ -43,7 +43,8 @@ class Grants:
             digest.update(sha256(role.SerializeToString(deterministic=True)).digest())
         #: A hash that changes whenever the user's password, roles or permissions change.
         self.fingerprint = digest.digest()
-        self.is_root = ROOT in user.roles
+        self.roles = frozenset(user.roles)
+        self.is_root = ROOT in self.roles
         if self.is_root:
             self.read = self.write = EVERYTHING
             return
@@ -72,6 +73,8 @@ class AuthStore:
         self.users: dict[str, User] = {}
         self.roles: dict[str, Role] = {}
         self._save = save
+        #: The merged permissions of users, by name. A change of a user, or of a role that it holds,
+        #: removes its entry.
         self._grants: dict[str, Grants] = {}
         #: Callbacks that run after every change of the auth state, before the next command is
         #: applied.
@@ -90,6 +93,7 @@ class AuthStore:
         self.users = {user.name.decode(): user for user in users}
         roles = (Role.FromString(value) for _, value in table(ROLE_TABLE))
         self.roles = {role.name.decode(): role for role in roles}
+        self._grants.clear()
         self._password_revisions.clear()
         self._loaded_revision = self.revision
         self._notify()
@@ -100,9 +104,13 @@ class AuthStore:
         self._notify()
 
     def _notify(self) -> None:
-        self._grants.clear()
         for listener in self.listeners:
             listener()
+
+    def _forget_grants_with(self, role: str) -> None:
+        """Drop the cached permissions of the users who hold a role."""
+        for name in [name for name, grants in self._grants.items() if role in grants.roles]:
+            del self._grants[name]
 
     # The methods below check a caller's permissions.
 
@@ -202,7 +210,9 @@ class AuthStore:
         return user
 
     def _put_user(self, user: User) -> None:
-        self.users[user.name.decode()] = user
+        name = user.name.decode()
+        self.users[name] = user
+        self._grants.pop(name, None)
         self._save_user(user)
 
     def _save_user(self, user: User) -> None:
@@ -226,6 +236,7 @@ class AuthStore:
             raise Failure.INVALID_AUTH_MANAGEMENT.error()
         user = self.user(name)
         del self.users[name]
+        self._grants.pop(name, None)
         self._password_revisions.pop(name, None)
         self._save(USER_TABLE, entry_key(user.name), None)
         self._changed()
@@ -270,7 +281,9 @@ class AuthStore:
         return role
 
     def _put_role(self, role: Role) -> None:
-        self.roles[role.name.decode()] = role
+        name = role.name.decode()
+        self.roles[name] = role
+        self._forget_grants_with(name)
         self._save(ROLE_TABLE, entry_key(role.name), role.SerializeToString(deterministic=True))
 
     def add_role(self, name: str) -> None:
@@ -304,6 +317,7 @@ class AuthStore:
                 yield
         self.users = after
         del self.roles[name]
+        self._forget_grants_with(name)
         self._save(ROLE_TABLE, entry_key(role.name), None)
         self._changed()
         # Free the old copies of the users a few at a time; freeing all at once would block the

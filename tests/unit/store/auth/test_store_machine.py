@@ -2,11 +2,12 @@
 
 import itertools
 from collections.abc import Callable
+from copy import deepcopy
 from functools import partial
 
 import pytest
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from pykvd.common.etcd.errors import Failure, RpcError
 from pykvd.common.etcd.keyrange import FROM_KEY
@@ -45,14 +46,27 @@ def selects(key: bytes, range_end: bytes, candidate: bytes) -> bool:
 class AuthMachine(RuleBasedStateMachine):
     """Each rule says which failure it expects; a failure must have changed nothing."""
 
-    @initialize()
-    def begin(self) -> None:
+    @initialize(populated=st.booleans())
+    def begin(self, populated: bool) -> None:
         self.tables: dict[tuple[str, bytes], bytes] = {}
         self.store = AuthStore(self._save)
         self.enabled = False
         self.revision = 1
         self.users: dict[str, set[str]] = {}
         self.roles: dict[str, dict[tuple[bytes, bytes], int]] = {}
+        self.backup: tuple[object, ...] | None = None
+        if populated:
+            self._populate()
+
+    def _populate(self) -> None:
+        """Give two users a role in common, so that most changes have cached rights to outdate."""
+        for role, span in (("r", RANGES[1]), ("s", RANGES[3])):
+            self.add_role(role)
+            self.grant_permission(role, span, BOTH)
+        for name in ("u", "v"):
+            self.add_user(name)
+            self.grant_role(name, "r")
+        self.grant_role("v", "s")
 
     def _save(self, table: str, key: bytes, value: bytes | None) -> None:
         if value is None:
@@ -193,6 +207,17 @@ class AuthMachine(RuleBasedStateMachine):
         self.store = AuthStore(self._save)
         self.store.load(self._table)
 
+    @rule()
+    def back_up(self) -> None:
+        self.backup = deepcopy((self.tables, self.enabled, self.revision, self.users, self.roles))
+
+    @precondition(lambda self: self.backup)
+    @rule()
+    def install_snapshot(self) -> None:
+        """A running store gets other tables."""
+        self.tables, self.enabled, self.revision, self.users, self.roles = deepcopy(self.backup)
+        self.store.load(self._table)
+
     def _table(self, name: str) -> list[tuple[bytes, bytes]]:
         return sorted((key, value) for (table, key), value in self.tables.items() if table == name)
 
@@ -208,6 +233,17 @@ class AuthMachine(RuleBasedStateMachine):
             )
             assert self._allows(partial(self.store.check_write, caller, key)) == self._may(
                 name, key, (WRITE, BOTH)
+            )
+
+    @invariant()
+    def cached_rights_equal_those_of_a_new_store(self) -> None:
+        """The fingerprint covers the user's password, roles and permissions."""
+        uncached = AuthStore(self._save)
+        uncached.load(self._table)
+        for name in self.users:
+            caller = Identity(name, self.revision)
+            assert (
+                self.store.grants_of(caller).fingerprint == uncached.grants_of(caller).fingerprint
             )
 
     def _allows(self, act: Callable[[], None]) -> bool:
@@ -247,3 +283,29 @@ class AuthMachine(RuleBasedStateMachine):
 
 TestAuthStore = AuthMachine.TestCase
 TestAuthStore.settings = model_settings(max_examples=40, stateful_step_count=40)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda store: store.add_user("new", "", no_password=True),
+        lambda store: store.delete_user("other"),
+        lambda store: store.change_password("other", ""),
+        lambda store: store.grant_role("other", "own"),
+        lambda store: store.revoke_role("other", "other"),
+        lambda store: store.add_role("new"),
+        lambda store: finish(store.delete_role("other")),
+        lambda store: store.grant_permission("other", Permission(key=b"new")),
+        lambda store: store.revoke_permission("other", b"key", b""),
+    ],
+)
+def test_a_change_of_other_users_or_roles_keeps_a_users_cached_rights(change) -> None:
+    store = AuthStore(lambda *_: None)
+    for name in ("own", "other"):
+        store.add_user(name, "", no_password=True)
+        store.add_role(name)
+        store.grant_permission(name, Permission(key=b"key"))
+        store.grant_role(name, name)
+    cached = store.grants_of(Identity("own", store.revision))
+    change(store)
+    assert store.grants_of(Identity("own", store.revision)) is cached
