@@ -2,7 +2,8 @@
 
 Watchers with the same selector form one `WatcherGroup`, so that an event is matched and encoded
 only once for all of them. Prefix ranges, by far the most common kind, are found in a dict of
-prefixes, with one look-up per length; other ranges in a tree.
+prefixes, with one look-up per length. Other ranges are in a tree, and so are the prefixes for whose
+length the dict has no room.
 """
 
 from collections import Counter
@@ -19,6 +20,9 @@ if TYPE_CHECKING:
 #: `may_match` checks at most this many groups of watchers, which takes about a millisecond; with
 #: more it assumes a match.
 SEARCHED_MAX = 10_000
+#: The dict of prefixes takes at most this many different lengths. So many look-ups cost about as
+#: much as a search of the tree.
+PREFIX_LENGTHS_MAX = 32
 
 
 class Selector(NamedTuple):
@@ -168,7 +172,7 @@ class WatcherSet:
             _remove(self._exact, group.key, group)
             return
         self._ranges -= 1
-        if prefix is None:
+        if prefix is None or group not in self._prefix.get(prefix, ()):
             self._others.remove(group.key, group.end, group)
         else:
             _remove(self._prefix, prefix, group)
@@ -182,11 +186,14 @@ class WatcherSet:
             self._exact.setdefault(group.key, []).append(group)
             return
         self._ranges += 1
-        if prefix is None:
+        if prefix is None or not self._has_room_for(len(prefix)):
             self._others.add(group.key, group.end, group)
         else:
             self._prefix.setdefault(prefix, []).append(group)
             self._lengths[len(prefix)] += 1
+
+    def _has_room_for(self, length: int) -> bool:
+        return length in self._lengths or len(self._lengths) < PREFIX_LENGTHS_MAX
 
     def match(self, key: bytes) -> Sequence[WatcherGroup]:
         """The groups whose range contains `key`."""

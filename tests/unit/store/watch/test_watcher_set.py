@@ -10,7 +10,13 @@ from hypothesis import strategies as st
 
 from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.store.mvcc.record import TOMBSTONE
-from pykvd.store.watch.watcher import Selector, Watcher, WatcherSet, WatchSession
+from pykvd.store.watch.watcher import (
+    PREFIX_LENGTHS_MAX,
+    Selector,
+    Watcher,
+    WatcherSet,
+    WatchSession,
+)
 from tests.harness.ranges import in_range
 
 KEYS = (b"\x00", b"a", b"ab", b"abc", b"abcd", b"b", b"a\xff", b"a\xff\xff", b"\xff", b"\xff\xff")
@@ -85,6 +91,41 @@ def test_matching_stays_right_as_overlapping_range_watchers_are_removed_in_any_o
         found.remove(watchers.pop())
         for key in keys:
             assert matched(found, key) == expected(watchers, key)
+
+
+def prefixes_of_many_lengths(count: int) -> list[Selector]:
+    """Nested prefixes, and others that branch off from them."""
+    prefixes = [b"a" * length + end for length in range(1, count) for end in (b"", b"/")]
+    return [Selector(each, prefix_end(each)) for each in prefixes]
+
+
+def test_matching_stays_right_as_prefixes_of_many_lengths_come_and_go() -> None:
+    plain = prefixes_of_many_lengths(2 * PREFIX_LENGTHS_MAX)
+    watchers = make(plain + [each._replace(prev_kv=True) for each in plain])
+    random = Random(0)
+    found = WatcherSet()
+    present: set[Watcher] = set()
+    for watcher in random.choices(watchers, k=1000):
+        (found.remove if watcher in present else found.add)(watcher)
+        present ^= {watcher}
+        key = watcher.selector.key + random.choice((b"", b"a", b"/"))
+        assert matched(found, key) == expected(present, key)
+
+
+def test_a_key_is_not_looked_up_once_for_each_length_of_a_prefix() -> None:
+    class Key(bytes):
+        slices = 0
+
+        def __getitem__(self, part):
+            self.slices += 1
+            return super().__getitem__(part)
+
+    found = WatcherSet()
+    for watcher in make(prefixes_of_many_lengths(500)):
+        found.add(watcher)
+    key = Key(b"b" * 500)
+    assert not found.match(key)
+    assert key.slices < 50
 
 
 def test_watchers_with_the_same_key_and_options_share_one_group() -> None:
