@@ -166,10 +166,10 @@ class AsyncClient:
             ValueError: a text ends with a letter or digit, and `any_prefix` is not given.
 
         """
-        from pykvd.client.core.view import check_prefix, in_namespace  # noqa: PLC0415 - starts sooner
+        from pykvd.client.core.view import in_namespace  # noqa: PLC0415 - starts sooner
 
         if not arguments.flag("any_prefix", any_prefix):
-            check_prefix(prefix)
+            arguments.check_namespace("prefix", prefix)
         view = object.__new__(type(self))
         vars(view).update(vars(self), _engine=in_namespace(self._engine, prefix), _is_view=True)
         return view
@@ -575,7 +575,8 @@ class AsyncClient:
         """The changes of a key that are not compacted, or the newest `limit` of them.
 
         With `prefix`, one entry for each revision that changed keys which begin with `key`; that
-        searches the whole history. etcd does not know times. `timeout` is for each request.
+        searches the history back to the oldest change that it returns, or all of it if there are
+        fewer than `limit`. etcd does not know times. `timeout` is for each request.
         """
         from pykvd.client.history import history  # noqa: PLC0415 - starts sooner
 

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, cast
 from pykvd.client.core.namespace import Namespace
 from pykvd.client.core.steps import mapped
 from pykvd.client.inputs import arguments
-from pykvd.common.etcd.keyrange import ends_within_name
 from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
@@ -18,16 +17,6 @@ if TYPE_CHECKING:
     from pykvd.client.core.methods import Method, Req, Resp
     from pykvd.client.core.steps import Plan
     from pykvd.common.clocks import Duration
-
-
-def check_prefix(prefix: object) -> None:
-    """Refuse a text that also matches its neighbours; bytes may be an ID of fixed length."""
-    if isinstance(prefix, str) and ends_within_name(arguments.key("prefix", prefix)):
-        raise ValueError(
-            f"prefix: if keys exist under {prefix!r} already, pass any_prefix=True, because "
-            f"adding a slash would hide them. Otherwise use {prefix + '/'!r}: {prefix!r} ends "
-            f"within a name, so it also lists and deletes the keys of {prefix + '0/'!r}"
-        )
 
 
 def in_namespace(engine: Engine, prefix: arguments.Data) -> Engine:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.history.replaying import Replay, compact_revision, no_progress
-from pykvd.client.history.restores import HISTORY, restores, restores_in
+from pykvd.client.history.restores import HISTORY, count_back, restores, restores_in
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import batches, calls
 from pykvd.client.values import History, KeyChange, PrefixChange, PrefixHistory
@@ -26,7 +26,7 @@ from pykvd.common.etcd.keyrange import common_prefix
 from pykvd.pb import pykvd_pb2 as pb
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
@@ -44,6 +44,10 @@ TIMES_AT_ONCE: Final = 10_000
 #: How many versions of a key are read in one request when only their hashes are kept. At the
 #: default limit of 1.5 MiB per value, they take 24 MiB.
 VALUES_AT_ONCE: Final = 16
+#: The fewest revisions that a search for the newest changes of a prefix replays, and the factor by
+#: which that span grows while it has too few of them.
+SHORTEST_SPAN: Final = 100
+SPAN_GROWTH: Final = 8
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
@@ -165,20 +169,52 @@ def prefix_history(
 ) -> Plan[PrefixHistory]:
     """The newest `limit` revisions that changed keys below a prefix; 0 for all."""
     name = arguments.data("prefix", prefix)
+    limit = arguments.integer("limit", limit)
     keys = requests.range_request(name, prefix=True, count_only=True)
-    found = deque[PrefixChange](maxlen=arguments.integer("limit", limit) or None)
     last = (yield from calls.range_(engine, keys, timeout)).revision
     replay = Replay(engine, keys, last, timeout, progress)
     while True:
         compacted = yield from compact_revision(engine, keys, timeout)
+        restored = yield from restores(engine, name, timeout)
+        starts = _recent_starts(limit, compacted, last, restored) if limit else ()
         # Start over if another compaction happens during the search.
         with contextlib.suppress(errors.Compacted):
-            yield from replay.run(compacted + 1, lambda events: found.append(_summary(events)))
+            found = yield from _newest(replay, limit, starts, compacted)
             break
-        found.clear()
     known = yield from times(engine, [each.revision for each in found], timeout)
     changes = [each._replace(time=known.get(each.revision)) for each in found]
-    return PrefixHistory(changes, compacted, (yield from restores(engine, name, timeout)))
+    return PrefixHistory(changes, compacted, restored)
+
+
+def _recent_starts(limit: int, compacted: int, last: int, restored: list[Restore]) -> Iterator[int]:
+    """Yield ever older revisions from which a replay may find the newest `limit` changes.
+
+    A watch runs only forwards. The spans grow fast and end at half of the history, so that they add
+    little to the search of a prefix that has fewer changes.
+    """
+    span = max(SHORTEST_SPAN, 2 * limit)
+    while count_back(last, 2 * span, restored) > compacted:
+        yield count_back(last, span, restored)
+        span *= SPAN_GROWTH
+
+
+def _newest(
+    replay: Replay, limit: int, starts: Iterable[int], compacted: int
+) -> Plan[deque[PrefixChange]]:
+    """Replay from each start until one has `limit` changes after it, or else replay all."""
+    for start in starts:
+        # Behind etcd's proxy the restores are unknown, so a start may be a skipped revision. A real
+        # compaction also fails the last replay.
+        with contextlib.suppress(errors.Compacted):
+            if len(found := (yield from _summaries(replay, start, limit))) == limit:
+                return found
+    return (yield from _summaries(replay, compacted + 1, limit))
+
+
+def _summaries(replay: Replay, start: int, limit: int) -> Plan[deque[PrefixChange]]:
+    found = deque[PrefixChange](maxlen=limit or None)
+    yield from replay.run(start, lambda events: found.append(_summary(events)))
+    return found
 
 
 def _summary(events: list[Event]) -> PrefixChange:

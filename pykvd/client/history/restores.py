@@ -38,6 +38,15 @@ def restores_in(response: pb.HistoryResponse) -> list[Restore]:
     return [Restore(each.backup_revision, each.revision) for each in response.restores]
 
 
+def count_back(revision: int, count: int, restored: list[Restore]) -> int:
+    """Return the revision `count` before `revision`, not counting those that restores skipped."""
+    found = revision - count
+    for each in reversed(restored):
+        if found < each.revision <= revision:
+            found -= each.revision - each.backup_revision
+    return found
+
+
 def describe_restore(restore: Restore) -> str:
     """Return one line that tells a user what a restore has done to the history."""
     return (

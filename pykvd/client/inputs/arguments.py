@@ -10,6 +10,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from pykvd.common import clocks
+from pykvd.common.etcd.keyrange import ends_within_name
 from pykvd.common.files.directories import path_meant
 
 if TYPE_CHECKING:
@@ -101,6 +102,17 @@ def choice(field: str, given: object, choices: Iterable[str]) -> str:
     if not isinstance(given, str) or given not in words:
         raise ValueError(f"{field}: {given!r} is not one of {', '.join(words)}")
     return given
+
+
+def check_namespace(field: str, given: object) -> None:
+    """Refuse a text that also matches its neighbours; bytes may be an ID of fixed length."""
+    if isinstance(given, str) and ends_within_name(key(field, given)):
+        raise ValueError(
+            f"{field}: if keys exist under {given!r} already, pass any_prefix=True to the client's "
+            f"`namespace`, because adding a slash would hide them. Otherwise use {given + '/'!r}: "
+            f"{given!r} ends within a name, so it also lists and deletes the keys of "
+            f"{given + '0/'!r}"
+        )
 
 
 def flag(field: str, given: object) -> bool:

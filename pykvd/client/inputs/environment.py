@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, Final
 
+from pykvd.client.inputs.durations import parse_seconds
 from pykvd.client.wire.limits import Times
 from pykvd.client.wire.tls import TLS
-from pykvd.common.gotext.durations import SECOND, parse_duration
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -76,10 +76,4 @@ def _flag(given: Mapping[str, str], name: str, *, default: bool) -> bool:
 
 
 def _seconds(given: Mapping[str, str], name: str) -> float:
-    try:
-        seconds = parse_duration(given[name]) / SECOND
-    except ValueError:
-        seconds = 0
-    if seconds <= 0:
-        raise ValueError(f"{PREFIX}{name}: expected a duration such as 5s, got {given[name]!r}")
-    return seconds
+    return parse_seconds(PREFIX + name, given[name])

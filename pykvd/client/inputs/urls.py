@@ -7,9 +7,9 @@ import re
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import unquote
 
+from pykvd.client.inputs.arguments import check_namespace
+from pykvd.client.inputs.durations import parse_seconds
 from pykvd.client.wire.endpoint import Endpoint, EndpointError
-from pykvd.common.etcd.keyrange import ends_within_name
-from pykvd.common.gotext.durations import SECOND, parse_duration
 
 if TYPE_CHECKING:
     from pykvd.client.wire.tls import TLS
@@ -65,15 +65,11 @@ def _parse(url: str) -> Target:
     if scheme != "file" and path not in {"", "/"}:
         raise ValueError(f"no path may follow the hosts: use ?namespace=PREFIX{_ESCAPING}")
     parameters = _parameters(scheme, query)
-    namespace = parameters.get("namespace", "")
-    if ends_within_name(namespace.encode()):
-        raise ValueError(
-            "the namespace ends within a name. If it has keys already, a slash would hide them: "
-            "call `namespace(prefix, any_prefix=True)` on the client instead. Otherwise add a slash"
-        )
+    if namespace := parameters.get("namespace", ""):
+        check_namespace("namespace", namespace)
     arguments: dict[str, Any] = {}
     if "timeout" in parameters:
-        arguments["timeout"] = _seconds(parameters["timeout"])
+        arguments["timeout"] = parse_seconds("timeout", parameters["timeout"], bare_seconds=True)
     if scheme != "file":
         login, _, hosts = authority.rpartition("@")
         arguments |= _login(login) | {"endpoints": _endpoints(hosts)}
@@ -98,16 +94,6 @@ def _parameters(scheme: str, query: str) -> dict[str, str]:
             raise ValueError(f"the parameter {name} needs exactly one value")
         found[name] = unquote(value)
     return found
-
-
-def _seconds(text: str) -> float:
-    try:
-        seconds = parse_duration(f"{text}s" if text[-1].isdigit() else text) / SECOND
-    except ValueError:
-        seconds = 0
-    if seconds <= 0:
-        raise ValueError("timeout: expected seconds, or a duration such as 500ms")
-    return seconds
 
 
 def _login(text: str) -> dict[str, str]:

@@ -10,6 +10,8 @@ from datetime import timedelta
 import pytest
 
 from pykvd.client import AmbiguousUndo, KeyChanged, LeaseNotFound, NothingToUndo, errors
+from pykvd.client.history import history
+from pykvd.client.history.replaying import Replay
 from tests.harness import PYKVD, running, wait_until
 
 DATA = {f"item/{number:02}": str(number) for number in range(20)}
@@ -671,6 +673,27 @@ def test_the_history_of_a_prefix_counts_created_changed_and_deleted_keys_per_rev
     assert app.history("p/", prefix=True, limit=2).changes == found.changes[1:]
     with pytest.raises(TypeError, match="prefix"):
         app.history("p/", prefix="yes")
+
+
+def test_the_newest_changes_of_a_prefix_are_found_without_replaying_its_history(app, monkeypatch):
+    monkeypatch.setattr(history, "SHORTEST_SPAN", 1)
+    quiet = app.put("quiet/k", "").revision
+    busy = [app.put("busy/k", "").revision for _ in range(40)]
+    for _ in range(3):
+        app.put("other", "")
+    starts = []
+    run = Replay.run
+
+    def noting_run(replay, first, take):
+        starts.append(first)
+        return run(replay, first, take)
+
+    monkeypatch.setattr(Replay, "run", noting_run)
+    assert [each.revision for each in app.history("busy/", prefix=True, limit=1)] == busy[-1:]
+    assert [each.revision for each in app.history("busy/", prefix=True, limit=5)] == busy[-5:]
+    # A replay from revision 1 also serves to ask for the compacted revision.
+    assert min({*starts} - {1}, default=1) > busy[20]
+    assert [each.revision for each in app.history("quiet/", prefix=True, limit=2)] == [quiet]
 
 
 def test_history_with_a_limit_returns_the_most_recent_changes(app):

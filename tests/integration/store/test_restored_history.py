@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import contextmanager
+from dataclasses import replace
 from urllib.request import Request, urlopen
 
 import pytest
@@ -118,6 +119,17 @@ def test_history_shows_the_restore_in_its_place_and_no_marker(client):
     assert client.history("k").restores == []
 
 
+@pytest.mark.parametrize("compacted", [0, 3, SAVED + 7])
+def test_the_newest_changes_of_a_prefix_reach_across_the_restore(client, compacted, monkeypatch):
+    monkeypatch.setattr("pykvd.client.history.history.SHORTEST_SPAN", 1)
+    if compacted:
+        client.compact(compacted)
+    whole = client.history("", prefix=True)
+    for limit in (1, 2, 3, 6):
+        found = client.history("", prefix=True, limit=limit)
+        assert found == replace(whole, changes=whole.changes[-limit:])
+
+
 def test_undo_and_revert_reach_across_the_restore_and_name_it(client):
     for words in (["revert", "app/", "--rev=7"], ["undo", "app/", "--prefix", "--rev=7"]):
         _, err, status = cli(client, *words)
@@ -136,6 +148,7 @@ def test_history_and_undo_cross_the_gap_behind_a_proxy(client, kind):
     with in_front_of(client.endpoints, kind) as front, Client(front.endpoint, timeout=60) as behind:
         assert told(behind, SAVED + 1) == GAP_END
         assert [each.revision for each in behind.history("app/", prefix=True)] == [4, SAVED]
+        assert [each.revision for each in behind.history("app/", prefix=True, limit=1)] == [SAVED]
         assert len(behind.undo("app/", prefix=True).changes) == 2
 
 
