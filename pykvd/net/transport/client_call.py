@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.common.status import Code
 from pykvd.net.transport.frames import ErrorCode
-from pykvd.net.transport.grpc import PREFIX_BYTES, unpack_prefix
+from pykvd.net.transport.grpc import CONTENT_TYPE, PREFIX_BYTES, unpack_prefix
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -32,6 +32,8 @@ _HTTP_STATUS: Final = {
     "503": Code.UNAVAILABLE,
     "504": Code.UNAVAILABLE,
 }
+#: The values of `grpc-status` that gRPC defines.
+_CODES: Final = {str(code.value): code.value for code in Code}
 #: The error text for a response that ends without a gRPC status. A reverse proxy that loses the
 #: server may end the response in this way, as if it were complete.
 NO_STATUS: Final = "stream ended without a gRPC status"
@@ -114,17 +116,38 @@ def _unquote(text: str) -> str:
 
 def status_of_trailers(headers: Mapping[str, str]) -> tuple[int, str]:
     """Return the gRPC code and text of the trailers, or derive them from the HTTP status."""
-    try:
-        return int(headers["grpc-status"]), _unquote(headers.get("grpc-message", ""))
-    except (KeyError, ValueError):
+    number = headers.get("grpc-status")
+    if number is None:
         if (status := headers.get(":status")) is None:
             return Code.UNAVAILABLE, NO_STATUS
-        return status_of_http(status), f"no gRPC status; HTTP status {status}"
+        return _HTTP_STATUS.get(status, Code.UNKNOWN), f"no gRPC status; HTTP status {status}"
+    text = _unquote(headers.get("grpc-message", ""))
+    code = _CODES.get(number)
+    if code is None:
+        unknown = f"unknown gRPC status {number!r}"
+        return Code.UNKNOWN, f"{unknown}: {text}" if text else unknown
+    return code, text
 
 
-def status_of_http(status: str) -> int:
-    """The code for an HTTP status other than 200."""
-    return _HTTP_STATUS.get(status, Code.UNKNOWN)
+def fault_of_headers(headers: Mapping[str, str]) -> tuple[int, str] | None:
+    """Return the gRPC code and text for response headers that no gRPC messages can follow.
+
+    Such responses come from web servers and proxies (doc/PROTOCOL-HTTP2.md of grpc/grpc).
+    """
+    status = headers.get(":status", "200")
+    kind = headers.get("content-type", "")
+    if status == "200" and (kind == CONTENT_TYPE or _is_grpc(kind)):
+        return None
+    if headers.get("grpc-status", "0") != "0":
+        return status_of_trailers(headers)
+    if status != "200":
+        return _HTTP_STATUS.get(status, Code.UNKNOWN), f"unexpected HTTP status {status}"
+    return Code.UNKNOWN, f"the response is not gRPC: its content-type is {kind!r}"
+
+
+def _is_grpc(content_type: str) -> bool:
+    """Whether a content type is gRPC's, apart from its case, a `+format` and parameters."""
+    return re.split("[+;]", content_type)[0].strip().lower() == CONTENT_TYPE
 
 
 def status_of_reset(number: int) -> int:

@@ -21,8 +21,8 @@ from pykvd.net.transport import frames, grpc
 from pykvd.net.transport.client_call import (
     NO_STATUS,
     Call,
+    fault_of_headers,
     no_listener,
-    status_of_http,
     status_of_reset,
     status_of_trailers,
 )
@@ -460,12 +460,14 @@ class ClientConnection:
             return
         if self._block_flags & frames.END_STREAM:
             self._end(call, *status_of_trailers(headers))
-        elif headers.get(":status", "200") != "200":
-            status = headers[":status"]
-            self._reset(call, status_of_http(status), f"unexpected HTTP status {status}")
-        elif not call.accepted:
+        elif call.accepted:
+            return
+        elif (fault := fault_of_headers(headers)) is None:
             call.accepted = True
             call.changed()
+        # A status of 1xx is an interim response, which the real one follows (RFC 9113 8.1).
+        elif not headers.get(":status", "").startswith("1"):
+            self._reset(call, *fault)
 
     def _decode(self, block: bytes) -> dict[str, str]:
         """Decode a header block, and cache the result if the HPACK table did not change."""

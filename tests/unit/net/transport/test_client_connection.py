@@ -22,6 +22,7 @@ from pykvd.net.transport.limits import ClientLimits
 
 PATH = "/etcdserverpb.KV/Put"
 LIMITS = ClientLimits()
+GRPC_HEADERS = [(":status", "200"), ("content-type", "application/grpc")]
 E = TypeVar("E", bound=h2.events.Event)
 
 
@@ -64,8 +65,7 @@ class Pair:
 
     def answer(self, call: Call, *messages: bytes, status: str = "0", text: str = "") -> None:
         """Response headers, messages and trailers."""
-        fields = [(":status", "200"), ("content-type", "application/grpc")]
-        self.server.send_headers(call.stream_id, fields)
+        self.server.send_headers(call.stream_id, GRPC_HEADERS)
         for message in messages:
             self.server.send_data(call.stream_id, frame_message(message))
         trailers = [("grpc-status", status), ("grpc-message", text)]
@@ -127,7 +127,7 @@ def test_a_request_larger_than_the_flow_control_window_is_sent_completely(size: 
 def test_the_receive_window_is_replenished_only_as_the_client_reads_messages() -> None:
     pair = Pair()
     call = pair.start()
-    pair.server.send_headers(call.stream_id, [(":status", "200")])
+    pair.server.send_headers(call.stream_id, GRPC_HEADERS)
     sent = 0
     piece = frame_message(b"x" * 16_000)
     while pair.server.local_flow_control_window(call.stream_id) >= len(piece):
@@ -195,7 +195,7 @@ def test_cancelling_a_call_sends_rst_stream_to_the_server() -> None:
 def test_a_response_that_ends_without_grpc_status_fails_as_unavailable(trailers) -> None:
     pair = Pair()
     call = pair.start()
-    pair.server.send_headers(call.stream_id, [(":status", "200")])
+    pair.server.send_headers(call.stream_id, GRPC_HEADERS)
     pair.server.send_data(call.stream_id, frame_message(b"cut")[:-1], end_stream=not trailers)
     if trailers:
         pair.server.send_headers(call.stream_id, trailers, end_stream=True)
@@ -218,7 +218,7 @@ def test_pings_are_answered() -> None:
         ([(":status", "418")], (Code.UNKNOWN, "no gRPC status; HTTP status 418")),
         (
             [(":status", "200"), ("grpc-status", "x")],
-            (Code.UNKNOWN, "no gRPC status; HTTP status 200"),
+            (Code.UNKNOWN, "unknown gRPC status 'x'"),
         ),
     ],
 )
@@ -240,6 +240,66 @@ def test_http_status_502_ends_the_call_as_unavailable_and_resets_the_stream() ->
     pair.pump()
     assert (call.code, call.text) == (Code.UNAVAILABLE, "unexpected HTTP status 502")
     assert pair.received(h2.events.StreamReset)
+
+
+@pytest.mark.parametrize(
+    ("fields", "text"),
+    [
+        ([("content-type", "text/html")], "its content-type is 'text/html'"),
+        ([("content-type", "application/grpc-web")], "its content-type is 'application/grpc-web'"),
+        ([], "its content-type is ''"),
+    ],
+)
+def test_a_web_servers_page_is_not_read_as_messages(fields, text) -> None:
+    pair = Pair()
+    call = pair.start()
+    pair.server.send_headers(call.stream_id, [(":status", "200"), *fields])
+    pair.server.send_data(call.stream_id, b"<html>Welcome</html>", end_stream=True)
+    pair.pump()
+    assert (call.code, call.text) == (Code.UNKNOWN, f"the response is not gRPC: {text}")
+    assert not call.accepted
+
+
+@pytest.mark.parametrize(
+    "kind", ["application/grpc+proto", "application/grpc; charset=utf-8", "Application/GRPC"]
+)
+def test_interim_responses_are_skipped_and_any_grpc_content_type_is_accepted(kind) -> None:
+    pair = Pair()
+    call = pair.start()
+    for status in ("100", "103"):
+        pair.server.send_headers(call.stream_id, [(":status", status)])
+    pair.pump()
+    assert (call.code, call.accepted) == (None, False)
+    pair.server.send_headers(call.stream_id, [(":status", "200"), ("content-type", kind)])
+    pair.server.send_data(call.stream_id, frame_message(b"reply"))
+    pair.server.send_headers(call.stream_id, [("grpc-status", "0")], end_stream=True)
+    pair.pump()
+    assert (call.code, list(call.messages)) == (Code.OK, [b"reply"])
+
+
+@pytest.mark.parametrize("status", ["17", "99", "-1", "0_0", "x", ""])
+def test_a_status_that_grpc_does_not_define_is_unknown_and_keeps_its_text(status) -> None:
+    pair = Pair()
+    call = pair.start()
+    pair.answer(call, status=status, text="refused")
+    pair.pump()
+    assert (call.code, call.text) == (Code.UNKNOWN, f"unknown gRPC status {status!r}: refused")
+
+
+@pytest.mark.parametrize(
+    ("status", "outcome"),
+    [
+        ("7", (Code.PERMISSION_DENIED, "no")),
+        ("0", (Code.UNAVAILABLE, "unexpected HTTP status 503")),
+    ],
+)
+def test_the_grpc_error_of_an_error_page_counts_before_its_http_status(status, outcome) -> None:
+    pair = Pair()
+    call = pair.start()
+    fields = [(":status", "503"), ("grpc-status", status), ("grpc-message", "no")]
+    pair.server.send_headers(call.stream_id, fields)
+    pair.pump()
+    assert (call.code, call.text) == outcome
 
 
 def test_a_calls_change_callback_fires_for_headers_each_message_and_the_final_status() -> None:
@@ -352,7 +412,7 @@ def test_queued_calls_fail_as_unavailable_on_goaway_or_connection_close(away: bo
 def test_a_message_above_the_limit_ends_the_call() -> None:
     pair = Pair(limits=ClientLimits(max_message_bytes=100))
     call = pair.start()
-    pair.server.send_headers(call.stream_id, [(":status", "200")])
+    pair.server.send_headers(call.stream_id, GRPC_HEADERS)
     pair.server.send_data(call.stream_id, frame_message(bytes(101)))
     pair.pump()
     assert call.code == Code.RESOURCE_EXHAUSTED
