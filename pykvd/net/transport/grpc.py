@@ -32,6 +32,8 @@ _MAX_TIMEOUT_DIGITS: Final = 8
 _REMEMBERED_TIMEOUTS: Final = 4096
 """Parsed timeouts to cache: calls with the same deadline mostly send one of a few hundred."""
 _GZIP_WINDOW_BITS: Final = 16 + zlib.MAX_WBITS
+_MAX_GZIP_MEMBERS: Final = 64
+"""Each member costs a copy of the rest of its message, so thousands would block the loop."""
 _RESERVED: Final = frozenset({"te", "content-type"})
 
 
@@ -145,23 +147,29 @@ def decompress(data: bytes, encoding: str, limit: int) -> bytes:
     """
     if encoding != "gzip":
         raise RpcError(Code.INTERNAL, "grpc: compressed flag set with identity or empty encoding")
-    inflater = zlib.decompressobj(_GZIP_WINDOW_BITS)
-    try:
-        message = inflater.decompress(data, limit + 1)
-    except zlib.error as error:
-        raise RpcError(
-            Code.INTERNAL, f"grpc: failed to decompress the received message: {error}"
-        ) from None
-    if len(message) > limit:
-        raise RpcError(
-            Code.RESOURCE_EXHAUSTED,
-            f"grpc: received message after decompression larger than max {limit}",
-        )
-    if not inflater.eof:
-        raise RpcError(
-            Code.INTERNAL, "grpc: failed to decompress the received message: unexpected EOF"
-        )
-    return message
+    message = b""
+    # A gzip stream is a series of members, each compressed by itself (RFC 1952 2.2).
+    for _ in range(_MAX_GZIP_MEMBERS):
+        inflater = zlib.decompressobj(_GZIP_WINDOW_BITS)
+        try:
+            message += inflater.decompress(data, limit + 1 - len(message))
+        except zlib.error as error:
+            raise _not_decompressed(str(error)) from None
+        if len(message) > limit:
+            raise RpcError(
+                Code.RESOURCE_EXHAUSTED,
+                f"grpc: received message after decompression larger than max {limit}",
+            )
+        if not inflater.eof:
+            raise _not_decompressed("unexpected EOF")
+        data = inflater.unused_data
+        if not data:
+            return message
+    raise _not_decompressed(f"more than {_MAX_GZIP_MEMBERS} gzip members")
+
+
+def _not_decompressed(reason: str) -> RpcError:
+    return RpcError(Code.INTERNAL, f"grpc: failed to decompress the received message: {reason}")
 
 
 def compress(message: bytes) -> tuple[bytes, bytes]:

@@ -83,6 +83,26 @@ def test_a_gzip_message_decompresses_to_the_original(data: bytes) -> None:
     assert grpc.decompress(gzip.compress(data), "gzip", 5000) == data
 
 
+@given(st.lists(st.binary(max_size=50), min_size=2, max_size=5))
+def test_all_members_of_a_gzip_message_are_read(parts: list[bytes]) -> None:
+    whole = b"".join(parts)
+    assert grpc.decompress(b"".join(map(gzip.compress, parts)), "gzip", len(whole)) == whole
+
+
+def test_the_limits_of_a_gzip_message_count_all_its_members() -> None:
+    with pytest.raises(RpcError, match="after decompression larger than max 1000"):
+        grpc.decompress(gzip.compress(bytes(600)) * 2, "gzip", 1000)
+    assert grpc.decompress(gzip.compress(b"x") * 64, "gzip", 1000) == b"x" * 64
+    with pytest.raises(RpcError, match="more than 64 gzip members"):
+        grpc.decompress(gzip.compress(b"x") * 65, "gzip", 1000)
+
+
+@pytest.mark.parametrize("rest", [b"junk", b"\x1f", gzip.compress(b"y", mtime=0)[:-1]])
+def test_bytes_behind_a_gzip_member_are_not_dropped(rest: bytes) -> None:
+    with pytest.raises(RpcError, match="failed to decompress"):
+        grpc.decompress(gzip.compress(b"x") + rest, "gzip", 1000)
+
+
 def test_gzip_bomb_produces_no_more_than_the_limit() -> None:
     bomb = gzip.compress(bytes(50_000_000))
     with pytest.raises(RpcError, match="after decompression larger than max 1000"):
