@@ -395,8 +395,8 @@ class HttpConnection(asyncio.Protocol):
     def _watch_input(self) -> None:
         """Set the timeout for the next input: a request, its headers or its body."""
         state = (self._parser.idle, self._parser.in_body)
-        if state == self._expected and not state[0]:
-            # More bytes of the same headers or body do not extend the timeout.
+        if state == self._expected:
+            # Empty lines, or more bytes of the same headers or body, do not extend the timeout.
             return
         self._expected = state
         idle, in_body = state

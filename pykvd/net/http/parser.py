@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from pykvd.net.http.limits import HttpLimits
 
 _VERSIONS: Final = frozenset({"1.0", "1.1"})
+_LINE_END: Final = b"\r\n"
 _END_OF_HEAD: Final = b"\r\n\r\n"
 #: The number of parsed request heads to cache, and the size of the longest head that is cached.
 #: Together they keep the cache within a few megabytes.
@@ -116,6 +117,9 @@ class RequestParser:
 
         """
         if self._h11 is None:
+            # Some clients send a line end behind a body, which a server skips (RFC 9112 2.2).
+            if self._buffer and self._buffer[0] in _LINE_END:
+                self._buffer = self._buffer.lstrip(_LINE_END)
             if not self._buffer:
                 return None
             known = self._known_request()
@@ -250,7 +254,7 @@ def _remember(start: bytes, head: Head, length: int | None) -> None:
     """Cache a parsed request line and headers by their raw bytes, if `start` has them all.
 
     This is only done if every proxy sees the same end of head and body as this parser: without bare
-    line feeds, blank lines in front or a chunked body, and with one length that `_LENGTH` finds.
+    line feeds or a chunked body, and with one length that `_LENGTH` finds.
     """
     end = start.find(_END_OF_HEAD) + len(_END_OF_HEAD)
     data = start[:end]

@@ -65,15 +65,18 @@ async def test_a_client_that_sends_too_slowly_gets_408_and_is_disconnected(openi
         await eventually(lambda: http.connections == 0)
 
 
-async def test_trickling_bytes_does_not_extend_the_request_timeout() -> None:
+@pytest.mark.parametrize(
+    ("opening", "drop"), [(b"GET /echo HTTP/1.1\r\nHost: h\r\nX: ", b"x"), (b"\r\n", b"\r\n")]
+)
+async def test_trickling_bytes_does_not_extend_the_request_timeout(opening, drop) -> None:
     async with serving({"/echo": echo}, SHORT) as (address, http):
         with Connection(address) as client:
-            client.send(b"GET /echo HTTP/1.1\r\nHost: h\r\nX: ")
+            client.send(opening)
             await eventually(lambda: http.connections == 1)
             async with asyncio.timeout(10):
                 while http.connections:
                     with suppress(OSError):
-                        client.send(b"x")
+                        client.send(drop)
                     await asyncio.sleep(0.02)
 
 

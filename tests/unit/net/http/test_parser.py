@@ -225,3 +225,19 @@ def test_pipelined_requests_are_parsed_without_copying_the_buffer_each_time() ->
     finally:
         tracemalloc.stop()
     assert peak < parser.held / 10
+
+
+@pytest.mark.parametrize("gap", [b"\r\n", b"\n", b"\r\n\r\n"])
+@pytest.mark.parametrize("size", [1, 1000])
+def test_empty_lines_around_requests_are_ignored(gap: bytes, size: int) -> None:
+    request = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 4\r\n\r\n\r\n{}"
+    data = gap + (request + gap) * 3
+    chunks = [data[at : at + size] for at in range(0, len(data), size)]
+    assert simple(*chunks) == [("POST", "/", {"host": "h"}, b"\r\n{}")] * 3
+
+
+def test_an_empty_line_does_not_begin_a_request() -> None:
+    parser = RequestParser(LIMITS)
+    parser.feed(b"\r\n")
+    assert parser.next() is None
+    assert parser.idle
