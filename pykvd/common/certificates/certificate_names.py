@@ -21,7 +21,7 @@ def is_valid_for(host: str, dns_names: Iterable[str], ip_addresses: Iterable[str
 
     A `*` stands for one whole label, which must be the leftmost.
     """
-    if "%" not in host and (address := parse_address(host)):
+    if address := parse_address(host):
         return address in map(parse_address, ip_addresses)
     wanted = _lower(host)
     matching = {wanted} - {b"", b"."}
@@ -34,7 +34,7 @@ def is_valid_for(host: str, dns_names: Iterable[str], ip_addresses: Iterable[str
 
 
 def parse_address(text: str) -> str:
-    """The shortest form of an IP address, with or without brackets; "" for anything else."""
+    """The shortest form of an IP address, without brackets and zone; "" for anything else."""
     if ":" not in text and text.strip("[].0123456789"):
         return ""
     try:
@@ -42,7 +42,7 @@ def parse_address(text: str) -> str:
     except ValueError:
         return ""
     mapped = getattr(address, "ipv4_mapped", None)
-    return str(mapped or address)
+    return str(mapped or address).partition("%")[0]
 
 
 def _lower(name: str) -> bytes:

@@ -16,6 +16,7 @@ def split_host_port(
 ) -> tuple[str, int]:
     """Return the host, without brackets and empty for `:port`, and the port.
 
+    The zone of an IPv6 address follows `%25`, as in a URL (RFC 6874), or a plain `%`.
     `bare_ipv6` also takes `::1:2379`. Raises MissingPortError, InvalidPortError.
     """
     host, colon, port = address.rpartition(":")
@@ -24,6 +25,8 @@ def split_host_port(
         port = ""
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
+        if not host.endswith("%25"):
+            host = host.replace("%25", "%", 1)
     elif ":" in host and not bare_ipv6:
         raise MissingPortError(address)
     if not port:
@@ -37,8 +40,8 @@ def split_host_port(
 
 
 def join_host_port(host: str, port: int) -> str:
-    """Join a host and a port to `host:port`, with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    """Join a host and a port to `host:port`, with an IPv6 address spelled as in a URL."""
+    return f"[{host.replace('%', '%25')}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def is_ip(host: str) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final, NamedTuple
-from urllib.parse import SplitResult, urlencode, urljoin, urlsplit
+from urllib.parse import SplitResult, unquote, urlencode, urljoin, urlsplit
 
 import h11
 
@@ -97,10 +97,11 @@ async def _connected(
     assert first.hostname
     port = first.port or _PORTS.get(first.scheme, 80)
     secure = tls if first.scheme == "https" else None
-    name = first.hostname if secure else None
+    host = unquote(first.hostname)
+    name = host if secure else None
     reader = asyncio.StreamReader()
     protocol = asyncio.StreamReaderProtocol(reader)
-    place = first.hostname, port
+    place = host, port
     async with dial(protocol, place, None, ssl=secure, server_hostname=name) as transport:
         writer = asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
     try:

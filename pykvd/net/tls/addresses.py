@@ -75,7 +75,7 @@ async def _any_matches(names: list[str], address: str, errors: list[DnsError]) -
 
 async def _resolves_to(name: str, address: str, errors: list[DnsError]) -> bool:
     found = await _resolve_or_record(forward(name), errors)
-    return parse_address(address) in {parse_address(each.partition("%")[0]) for each in found}
+    return parse_address(address) in map(parse_address, found)
 
 
 async def _reverse_matches(
