@@ -2,7 +2,20 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import re
+from contextlib import suppress
+from io import StringIO
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from pykvd.common.files.text import text_of
+from pykvd.common.sockets.hostport import is_ip
+
+if TYPE_CHECKING:
+    from dns.resolver import Resolver
+
+#: A domain that DNS can have, or the root.
+_DOMAIN = re.compile(r"\.|(?!.{254})([\w-]{1,63}(\.|$))+", re.ASCII)
 
 
 class LookupFailed(Exception):  # noqa: N818 - Python has a LookupError of its own
@@ -34,7 +47,8 @@ def lookup(service: str, domain: str) -> list[Host]:
 
     name = f"_{service}._tcp.{domain}"
     try:
-        answer = dns.resolver.resolve(name, dns.rdatatype.SRV, search=True)
+        resolver = dns.resolver.default_resolver or _system_resolver()
+        answer = resolver.resolve(name, dns.rdatatype.SRV, search=True)
     except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
         raise LookupFailed(f"lookup {name}: no such host") from None
     except (dns.exception.DNSException, UnicodeError) as error:
@@ -48,6 +62,42 @@ def lookup(service: str, domain: str) -> list[Host]:
         raise LookupFailed(f"lookup {name}: no such host")
     records.sort(key=lambda record: (record.priority, -record.weight))
     return [Host(record.target.to_text(omit_final_dot=True), record.port) for record in records]
+
+
+def _system_resolver() -> Resolver:
+    from dns.resolver import NoResolverConfiguration, Resolver  # noqa: PLC0415 - slow to import
+
+    with suppress(OSError):
+        return resolver_from(Path("/etc/resolv.conf").read_bytes())
+    # Windows has no such file: dnspython finds its name servers in the registry.
+    with suppress(NoResolverConfiguration):
+        return Resolver()
+    return resolver_from(b"")
+
+
+def resolver_from(resolv_conf: bytes) -> Resolver:
+    """Make a resolver from the content of resolv.conf, skipping what the C library skips.
+
+    dnspython by itself refuses the whole file for one such line. Without a name server the local
+    one is asked (resolv.conf(5)).
+    """
+    from dns.resolver import Resolver  # noqa: PLC0415 - slow to import
+
+    servers = []
+    lines = []
+    for line in text_of(resolv_conf).split("\n"):
+        keyword, *values = re.split("[#;]", line)[0].split() or [""]
+        if keyword == "nameserver":
+            servers += filter(is_ip, values[:1])
+        elif keyword in {"search", "domain"}:
+            lines.append(" ".join([keyword, *filter(_DOMAIN.fullmatch, values)]))
+        elif keyword == "options":
+            lines.append(" ".join([keyword, *values]))
+    lines += [f"nameserver {each}" for each in servers or ["127.0.0.1"]]
+    resolver = Resolver(configure=False)
+    resolver.read_resolv_conf(StringIO("\n".join(lines)))
+    resolver.timeout = max(resolver.timeout, 1)
+    return resolver
 
 
 def lookup_clients(domain: str, suffix: str) -> dict[str, list[Host]]:

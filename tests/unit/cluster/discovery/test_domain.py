@@ -8,10 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pykvd.cluster.discovery import srv
 from pykvd.cluster.discovery.domain import Places, SrvTarget, members_of
 from pykvd.cluster.discovery.srv import Host, LookupFailed, lookup
 from pykvd.config.urls import URL
-from tests.harness.name_server import asked_here
+from tests.harness.name_server import asked_here, name_server
 
 SECURE, PLAIN = "etcd-server-ssl", "etcd-server"
 
@@ -103,3 +104,34 @@ def test_a_short_domain_is_completed_from_the_search_list() -> None:
         assert lookup("peer", "kv.svc") == [Host("kv-0.cluster.test", 2380)]
         with pytest.raises(LookupFailed, match="no such host"):
             lookup("peer", "kv.svc.")
+
+
+SEARCH = b"search cluster.test\n"
+LOCAL = b"nameserver 127.0.0.1\n"
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        SEARCH,
+        SEARCH + b"nameserver dns.example.test\n",
+        SEARCH + b"nameserver dns.example.test\n" + LOCAL,
+        b"# r\xe9seau local\n" + SEARCH + LOCAL,
+        b"\xef\xbb\xbfsearch cluster.test\r\nnameserver 127.0.0.1\r\n",
+        b"search a..b r\xe9seau cluster.test # see... \xe9\n" + LOCAL,
+        b"domain a..b\noptions timeout:0 ndots:x\n" + SEARCH + LOCAL,
+    ],
+)
+def test_what_the_c_library_skips_in_resolv_conf_is_skipped(content, monkeypatch) -> None:
+    resolver = srv.resolver_from(content)
+    assert resolver.nameservers == ["127.0.0.1"]
+    with name_server() as server:
+        resolver.port = server.port
+        monkeypatch.setattr(dns.resolver, "default_resolver", resolver)
+        server.records["_peer._tcp.kv.cluster.test."] = [(0, 0, 2380, "kv-0.cluster.test.")]
+        assert lookup("peer", "kv") == [Host("kv-0.cluster.test", 2380)]
+
+
+def test_the_servers_and_options_of_resolv_conf_are_kept() -> None:
+    resolver = srv.resolver_from(b"nameserver 192.0.2.1\nnameserver fe80::1%lo\noptions ndots:5\n")
+    assert (resolver.nameservers, resolver.ndots) == (["192.0.2.1", "fe80::1%lo"], 5)
