@@ -131,13 +131,13 @@ class CallTracer:
 
     def _start(self, path: str, call: AnyCall) -> EndListener:
         """Start the span of a call; returns the listener that ends it."""
-        service, _, method = path[1:].partition("/")
+        method = path.removeprefix("/")
         carrier = {name: value for name, value in call.metadata.items() if isinstance(value, str)}
         span = self._tracer.start_span(
-            path[1:],
+            method,
             context=self._propagator.extract(carrier),
             kind=self._kind,
-            attributes={"rpc.system": "grpc", "rpc.service": service, "rpc.method": method},
+            attributes={"rpc.system.name": "grpc", "rpc.method": method},
         )
         return partial(_end_span, span)
 
@@ -161,9 +161,11 @@ def _end_span(span: Span, call: AnyCall, code: int, _size: int) -> None:
     if text is None:
         late = call.deadline is not None and call.deadline <= asyncio.get_running_loop().time()
         code = Code.DEADLINE_EXCEEDED if late else Code.CANCELLED
+    name = Code(code).name
     if code in FAULTS:
         from opentelemetry.trace import Status, StatusCode  # noqa: PLC0415
 
         span.set_status(Status(StatusCode.ERROR, None if text in {"", INTERNAL_TEXT} else text))
-    span.set_attribute("rpc.grpc.status_code", int(code))
+        span.set_attribute("error.type", name)
+    span.set_attribute("rpc.response.status_code", name)
     span.end()

@@ -82,10 +82,9 @@ async def test_a_sampled_traceparent_becomes_the_parent_of_the_span(tmp_path: Pa
     assert f"{span.context.trace_id:032x}" == TRACE
     assert f"{span.parent.span_id:016x}" == "b7ad6b7169203331"
     assert dict(span.attributes or {}) == {
-        "rpc.system": "grpc",
-        "rpc.service": "etcdserverpb.KV",
-        "rpc.method": "Put",
-        "rpc.grpc.status_code": 0,
+        "rpc.system.name": "grpc",
+        "rpc.method": "etcdserverpb.KV/Put",
+        "rpc.response.status_code": "OK",
     }
 
 
@@ -101,7 +100,7 @@ async def test_the_span_of_a_failed_call_records_its_grpc_status_code(tmp_path: 
     traces = Traces()
     await calls(tmp_path, traces, 1_000_000, {}, key=b"")
     (span,) = traces.spans
-    assert (span.attributes or {})["rpc.grpc.status_code"] == 3
+    assert code_of(span) == Code.INVALID_ARGUMENT
 
 
 async def test_server_faults_mark_a_span_as_error_and_client_mistakes_do_not(
@@ -123,10 +122,11 @@ async def test_server_faults_mark_a_span_as_error_and_client_mistakes_do_not(
     refused, failed = traces.spans
     assert refused.status.status_code is StatusCode.UNSET
     assert (failed.status.status_code, failed.status.description) == (StatusCode.ERROR, "text")
+    assert [span.attributes.get("error.type") for span in traces.spans] == [None, "UNAVAILABLE"]
 
 
 def code_of(span: ReadableSpan) -> object:
-    return (span.attributes or {})["rpc.grpc.status_code"]
+    return Code[span.attributes["rpc.response.status_code"]]
 
 
 async def test_spans_record_the_handlers_status_or_why_the_call_ended_without_a_status() -> None:
