@@ -47,7 +47,10 @@ def _for_connections(*, is_peer: bool) -> int:
 def connections(*, is_peer: bool = False) -> int:
     """Return a listener's connection limit, which is lower for peers. Raises OSError."""
     if _limit() <= TOO_FEW:
-        raise OSError("file descriptor limit of the process is too low; please set higher")
+        raise OSError(
+            "file descriptor limit of the process is too low; please set higher: "
+            f"it is {_limit()}, and must be above {TOO_FEW} (`ulimit -n`, systemd's LimitNOFILE)"
+        )
     return min(PEERS_MAX, _for_connections(is_peer=True) // 8) if is_peer else client_budget()
 
 

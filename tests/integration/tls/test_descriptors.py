@@ -44,3 +44,4 @@ def test_a_too_low_file_descriptor_limit_stops_the_start_with_an_explanation() -
     with pytest.raises(ServerError) as caught, running(replace(PYKVD, command=limited(100))):
         pass
     assert "file descriptor limit of the process is too low" in str(caught.value)
+    assert "it is 100, and must be above 150" in str(caught.value)
