@@ -230,14 +230,19 @@ def _print_hint(message: str) -> None:
 
 
 def version_text() -> str:
-    """Return the output of `--version`: four lines as in etcd, and the build."""
+    """Return the output of `--version`: four lines as in etcd, and the build.
+
+    Under the name `etcd` that program's first line comes first, because scripts look for it.
+    """
     # Imported late, because starting a server does not need it.
     import platform  # noqa: PLC0415
 
     system = platform.system().lower()
     machine = platform.machine()
+    is_etcd = os.path.basename(sys.argv[0]) == "etcd"
+    first = f"etcd Version: {API_VERSION}\n" if is_etcd else ""
     return (
-        f"pykvd Version: {VERSION}\n"
+        f"{first}pykvd Version: {VERSION}\n"
         f"etcd API Version: {API_VERSION}\n"
         f"Python Version: {platform.python_version()}\n"
         f"OS/Arch: {system}/{machine}\n"

@@ -32,6 +32,7 @@ GATES = {
     "SetMemberLocalAddr": Gate("alpha", default=False),
     "FastLeaseKeepAlive": Gate("beta", default=True),
     "PriorityRequest": Gate("alpha", default=False),
+    "NonBlockingDefrag": Gate("beta", default=True),
 }
 _STAGES = {"AllAlpha": "alpha", "AllBeta": "beta"}
 

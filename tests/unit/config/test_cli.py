@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from pykvd import Config
+from pykvd import Config, cli
 from pykvd.cli import run
 from pykvd.common import histogram
 from pykvd.common.version import API_VERSION, VERSION
@@ -37,6 +37,14 @@ def test_version_flag_prints_the_release_api_version_and_build() -> None:
     ]
     compiled = not histogram.__file__.endswith(".py")
     assert done.stdout.splitlines()[4:] == ["Build: compiled" if compiled else "Build: pure"]
+
+
+@pytest.mark.parametrize("name", ["etcd", "pykvd", "etcd/pykvd"])
+def test_only_under_the_name_etcd_the_version_begins_with_etcds_line(name, monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", [f"/usr/local/bin/{name}"])
+    assert cli.run(["--version"]) == 0
+    first = f"etcd Version: {API_VERSION}\n" if name == "etcd" else ""
+    assert capsys.readouterr().out.startswith(f"{first}pykvd Version: {VERSION}\n")
 
 
 @pytest.mark.parametrize("flag", ["-h", "--help"])

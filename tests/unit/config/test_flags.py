@@ -197,3 +197,9 @@ def test_feature_gates_are_set_by_name_by_group_and_by_experimental_flags() -> N
     assert config("--experimental-enable-lease-checkpoint").feature_gates.enabled("LeaseCheckpoint")
     with pytest.raises(KeyError):
         gates.enabled("Foo")
+
+
+@pytest.mark.parametrize("state", [True, False])
+def test_the_gate_for_defragmenting_without_blocking_is_accepted(state: bool) -> None:
+    gates = config(f"--feature-gates=NonBlockingDefrag={state}").feature_gates
+    assert gates.enabled("NonBlockingDefrag") is state
