@@ -133,8 +133,8 @@ class TxnOp:
     """A decoded Txn request.
 
     An operation is None where the client set none, which validation refuses. With `single_keys` the
-    transaction nests no other and no part of it has a `range_end`, so its work is bounded by its
-    size.
+    transaction nests no other and visits no range of keys, so its work is bounded by its size. It
+    may count the keys of a range, which the index does without a visit.
     """
 
     __slots__ = ("compare", "failure", "single_keys", "success")
@@ -231,9 +231,17 @@ def _ops_of(ops: Iterable[rpc.RequestOp], budget: Budget) -> Work[list[Op]]:
 
 
 def _spans(op: Op) -> bool:
-    if isinstance(op, (RangeOp, DeleteOp)):
+    if isinstance(op, RangeOp):
+        return op.options is not None and bool(op.range_end) and not _only_counts(op.options)
+    if isinstance(op, DeleteOp):
         return bool(op.range_end)
     return isinstance(op, TxnOp)
+
+
+def _only_counts(request: rpc.RangeRequest) -> bool:
+    """Whether a Range asks for nothing but the present number of its keys, as a lock does."""
+    is_plain = not (request.revision or request.keys_only or request.sort_target)
+    return request.count_only and is_plain and not has_filters(request)
 
 
 #: For each class of KV request message, the function that converts it to its plain operation

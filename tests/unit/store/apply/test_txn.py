@@ -15,7 +15,7 @@ from pykvd.pb.rpc_pb2 import (
     TxnResponse,
 )
 from pykvd.store.apply.commands import Command
-from tests.unit.store.apply.machine import Machine, delete_op, put_op, range_op, txn_op
+from tests.unit.store.apply.machine import Machine, decoded, delete_op, put_op, range_op, txn_op
 
 EQUAL, GREATER, LESS, NOT_EQUAL = Compare.EQUAL, Compare.GREATER, Compare.LESS, Compare.NOT_EQUAL
 
@@ -344,3 +344,17 @@ def test_the_nospace_alarm_refuses_a_transaction_with_a_nested_or_untaken_put(
             filled.txn(TxnRequest(compare=[never], success=ops))
     filled.txn(TxnRequest(success=[delete_op(b"a")]))
     assert filled.get(b"a", b"\0") == [(b"b", b"x")]
+
+
+@pytest.mark.parametrize(
+    ("options", "is_one_step"),
+    [({}, True), ({"revision": 4}, False), ({"min_mod_revision": 1}, False)],
+)
+def test_a_count_beside_a_put_runs_in_one_step_unless_it_must_visit_keys(
+    filled: Machine, options: dict[str, int], is_one_step: bool
+) -> None:
+    count = RequestOp(request_range={"key": b"a", "range_end": b"z", "count_only": True} | options)
+    request = TxnRequest(success=[put_op(b"c"), count])
+    assert decoded(request).single_keys == is_one_step
+    found = filled.txn(request).responses[1].response_range
+    assert (found.count, found.header.revision) == (2 if "revision" in options else 3, 5)
