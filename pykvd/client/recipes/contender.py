@@ -163,10 +163,14 @@ class ContenderKey:
         """A condition that holds as long as the key that we created exists."""
         return rpc.Compare(target=rpc.Compare.CREATE, key=self.key, create_revision=self.revision)
 
+    def is_same(self, pair: KeyValue) -> bool:
+        """Whether a read has found the key that we created, and no later one of its name."""
+        return pair.key == self.key and pair.create_revision == self.revision
+
     def check(self, deadline: float | None) -> Plan[None]:
         """Raise SessionExpired if the contender's key no longer exists."""
         found = only((yield from read(self._engine, range_request(self.key), deadline)))
-        if found is None or found.create_revision != self.revision:
+        if found is None or not self.is_same(found):
             raise errors.SessionExpired
 
     def change(self, content: bytes) -> Plan[bool]:

@@ -151,8 +151,7 @@ class Candidacy(Generic[L]):
             raise
         self._entry = entry
         self.revision = entry.revision
-        yield from self.line.wait(entry.revision, deadline)
-        yield from through_outages(self._engine, partial(entry.check, deadline), deadline)
+        yield from self.line.wait(entry, deadline)
         return entry
 
 

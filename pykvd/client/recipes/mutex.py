@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import socket
-from functools import partial
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
@@ -17,7 +16,7 @@ from pykvd.client.recipes.contender import ContenderKey, new_token
 from pykvd.client.recipes.key_watch import KeyWatch
 from pykvd.client.recipes.line import Line
 from pykvd.client.recipes.session import L
-from pykvd.client.recipes.waiting import only, through_outages
+from pykvd.client.recipes.waiting import only
 from pykvd.client.services import leases
 from pykvd.client.txn import get, never
 from pykvd.client.values import RangeResult
@@ -181,12 +180,9 @@ class Mutex(Generic[L]):
         return (yield from self._wait(entry, deadline, blocking=blocking))
 
     def _wait(self, entry: ContenderKey, deadline: float | None, *, blocking: bool) -> Plan[bool]:
-        if blocking:
-            yield from self.line.wait(entry.revision, deadline)
-        elif (yield from self.line.ahead(entry.revision, deadline)) is not None:
-            return False
-        check = partial(entry.check, deadline)
-        yield from through_outages(self._engine, check, deadline, lambda: blocking)
+        if not blocking:
+            return (yield from self.line.ahead(entry, deadline)) is None
+        yield from self.line.wait(entry, deadline)
         return True
 
     def _give_up(
