@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, get_args
 
 from pykvd.client import errors
-from pykvd.client.core import retry
+from pykvd.client.core import methods, retry
 from pykvd.client.core.steps import Pause
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes.waiting import only
@@ -97,6 +97,12 @@ class Memory:
 
         Snapshot reads are linearizable: a member's local state may not have that revision yet.
         """
+        # A Range costs less than a Txn. A proxy may answer a serializable one from its cache.
+        if len(keys) == 1 and self.is_snapshot:
+            request = rpc.RangeRequest(key=keys[0], revision=at)
+            response = yield from self.engine.call(methods.RANGE, request, self._timeout)
+            found = RangeResult.of(response)
+            return {keys[0]: Read(at or found.revision, only(found))}
         reads = (get(key, revision=at, serializable=not self.is_snapshot) for key in keys)
         done = yield from self._send(Draft().then(*reads))
         return dict(zip(keys, _reads(done, at), strict=True))
