@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 from pykvd.client.errors import EtcdError
 from pykvd.client.recipes import tenures
 from pykvd.client.recipes.acquisitions import BaseAcquisition, R
+from pykvd.client.recipes.key_watch import SHORT_HOLD
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -41,10 +42,10 @@ _calls: dict[object, _Call] = {}
 
 def _running() -> object:
     """Return the running asyncio task, or the current thread outside of a task."""
-    with contextlib.suppress(RuntimeError):
-        if task := asyncio.current_task():
-            return task
-    return threading.current_thread()
+    try:
+        return asyncio.current_task() or threading.current_thread()
+    except RuntimeError:
+        return threading.current_thread()
 
 
 def _was_made_for(task: asyncio.Task[Any], code: object) -> bool:
@@ -139,11 +140,19 @@ class Acquisition(BaseAcquisition[R]):
         return await self.run(plan)
 
     def watch(self, key_watch: KeyWatch[Any]) -> None:
-        """Start a task that notices if the lock's or leader's key is deleted.
+        """Soon start a task that notices if the lock's or leader's key is deleted.
 
         Called by the plan that has won. Raises ClientClosed.
         """
-        self._runner.spawn(key_watch.watch(), key_watch.stop)
+        self._runner.check()
+        # A timer costs much less than a task that begins with a pause.
+        timer = asyncio.get_running_loop().call_later(SHORT_HOLD, self._watch, key_watch)
+        key_watch.on_stop = timer.cancel
+
+    def _watch(self, key_watch: KeyWatch[Any]) -> None:
+        key_watch.on_stop = None
+        if not self._runner.closed:
+            self._runner.spawn(key_watch.watch(0), key_watch.stop)
 
     async def abandon(self) -> None:
         """Give up what the recipe holds: at once if servers respond, else in the background."""

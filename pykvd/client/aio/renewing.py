@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from pykvd.client.errors import ClientClosed
 from pykvd.client.runtime.forking import PerProcess
@@ -15,6 +15,9 @@ if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease
     from pykvd.client.aio.runner import Runner
     from pykvd.client.services.leases import Keeper
+
+DELAY: Final = 0.02
+"""Seconds until the task is told of a new lease: most locks end sooner, and cost no task."""
 
 
 class Renewer(PerProcess):
@@ -32,6 +35,8 @@ class Renewer(PerProcess):
         self._lost: WeakValues[int, asyncio.Event] = WeakValues()
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
+        self._new: dict[int, asyncio.TimerHandle] = {}
+        """The timers of the leases that the task has not been told of yet."""
 
     def lost_event(self, lease_id: int) -> asyncio.Event:
         """The `lost` event, which all `Lease` objects with this id share."""
@@ -46,23 +51,31 @@ class Renewer(PerProcess):
     def keep(self, lease: Lease, since: float) -> None:
         """Renew a lease from now on; its time to live counts from `since`."""
         self._keeper.add(lease.id, lease.ttl, lease.lost.set, since)
-        self._changed.set()
-        if self._task is None or self._task.done():
-            self._start()
+        self._new[lease.id] = asyncio.get_running_loop().call_later(DELAY, self._tell, lease.id)
 
     def forget(self, lease: Lease) -> None:
         """Stop renewing a lease."""
         self._keeper.remove(lease.id)
+        if timer := self._new.pop(lease.id, None):
+            timer.cancel()
         self._changed.set()
 
     async def close(self) -> None:
         """Stop the task."""
         self._check_process()
         self._keeper.closed = True
+        for timer in self._new.values():
+            timer.cancel()
         task = self._task
         if task is not None and not task.done():
             task.cancel()
             await asyncio.wait([task])
+
+    def _tell(self, lease_id: int) -> None:
+        self._new.pop(lease_id, None)
+        self._changed.set()
+        if self._task is None or self._task.done():
+            self._start()
 
     def _start(self, pause: float = 0) -> None:
         self._task = asyncio.get_running_loop().create_task(self._run(pause), name="pykvd-leases")

@@ -15,6 +15,8 @@ from pykvd.client.recipes.waiting import read
 from pykvd.client.runtime.log import logger
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.contender import ContenderKey
     from pykvd.client.recipes.session import Session
@@ -38,6 +40,8 @@ class KeyWatch(Generic[L]):
         self._deleted = self._stopped = False
         self._stopping = self._engine.watches.signal()
         self._watcher: Watcher | None = None
+        self.on_stop: Callable[[], object] | None = None
+        """Set by a caller that has put off `watch`, to call that off."""
 
     @property
     def lasts(self) -> bool:
@@ -81,6 +85,8 @@ class KeyWatch(Generic[L]):
         self._stopped = True
         if not self._session.inherited:
             self._stopping.set()
+            if self.on_stop:
+                self.on_stop()
             if watcher := self._watcher:
                 watcher.close()
 
