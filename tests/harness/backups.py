@@ -27,7 +27,7 @@ STARTS = (*SNAPSHOTS, *BUMPS, *MOMENTS)
 class Backups:
     """The files in `home`. The saved member had `peer_url`, and the default token."""
 
-    def __init__(self, home: Path, peer_url: str) -> None:
+    def __init__(self, home: Path, peer_url: str, *, hold_level: bool = False) -> None:
         self.home = home
         self.archive = home / "archive"
         self.revisions = {}
@@ -36,6 +36,7 @@ class Backups:
             "initial_cluster": f"default={peer_url}",
             "listen_peer_urls": f"http://127.0.0.1:{free_port()}",
             "bcrypt_cost": 4,
+            "hold_level": hold_level,
         }
         ours = pykvd.Config(**options, data_dir=str(home / "ours"), backup_to=str(self.archive))
         with pykvd.serve(ours, port=None) as server, server.client() as client:

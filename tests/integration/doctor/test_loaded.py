@@ -240,5 +240,5 @@ def test_doctor_reports_no_config_drift_for_an_older_member_or_a_verify_only_jwt
             key = f"pub-key={public}" if each.name == "n2" else f"priv-key={private}"
             each.flags += (f"--auth-token=jwt,sign-method=ES256,{key}",)
         cluster.start()
-        wait_until(lambda: comparisons(cluster["n1"]) == [0], "the comparison with n2")
+        wait_until(lambda: comparisons(cluster["n1"]) == [0, 0], "both comparisons")
         assert [each["check"] for each in troubles(Doctor(*cluster).examine())] == ["releases"]

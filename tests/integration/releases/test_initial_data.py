@@ -24,7 +24,7 @@ EMPTY_IN_FORMAT_1 = (
 @pytest.fixture(scope="module")
 def backups():
     with memory_directory() as home:
-        yield Backups(home, "http://127.0.0.1:1")
+        yield Backups(home, "http://127.0.0.1:1", hold_level=True)
 
 
 def restore(backups, start, member):
@@ -34,7 +34,10 @@ def restore(backups, start, member):
         initial_advertise_peer_urls=member.peer_url,
         data_dir=member.data,
     )
-    backups.restore(start, target)
+    if start == "later":  # older releases keep the revision of a snapshot
+        backup.restore_snapshot(backups.home / start, target, bump_revision=0)
+    else:
+        backups.restore(start, target)
 
 
 def restore_by(release, words, member):
@@ -46,7 +49,7 @@ def restore_by(release, words, member):
     subprocess.run([*pykvctl, *words, *flags], check=True)
 
 
-#: Each release with each backup that it can read; a lone member of level 5 writes those.
+#: Each release with each backup that it can read; a lone member that holds level 5 writes those.
 RESTORES = [
     (release, start)
     for release, level in HIGHEST_LEVELS.items()
