@@ -89,38 +89,6 @@ def commit_spare(engine: Engine, draft: Draft, timeout: float | None) -> Plan[Tx
     return txn_result(request, response)
 
 
-def until_put(
-    engine: Engine,
-    key: bytes,
-    revision: int,
-    deadline: float | None,
-    missed: str,
-    *,
-    prefix: bool = False,
-) -> Plan[KeyValue]:
-    """Wait for a key, or one with a prefix, that is put at or after a revision.
-
-    Raises:
-        TimeoutError: with the text `missed`, at the deadline.
-
-    """
-    while True:
-        request = requests.watch_request(key, prefix=prefix, start_revision=revision, skip="delete")
-        try:
-            return (yield from first_event(engine, request, deadline, missed)).kv
-        except errors.Compacted as gone:
-            # The awaited put may lie in the compacted history, so look for the key with a read.
-            # After a rollback of the store, accept a put at any revision.
-            revision = 0 if isinstance(gone, errors.StoreRolledBack) else revision
-            newer = requests.range_request(key, prefix=prefix, min_mod_revision=revision, limit=1)
-            found = yield from through_outages(
-                engine, partial(read, engine, newer, deadline), deadline
-            )
-            if found.kvs:
-                return found.kvs[0]
-            revision = found.revision + 1
-
-
 def first_event(
     engine: Engine,
     request: rpc.WatchCreateRequest,

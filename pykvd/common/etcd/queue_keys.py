@@ -5,6 +5,7 @@ feature level 6 on, so a change of their results needs a new level.
 """
 
 import re
+from functools import lru_cache
 from typing import Final
 
 CLAIMS: Final = b"__claims/"
@@ -13,12 +14,15 @@ FAILED: Final = b"__failed/"
 #: The longest queue prefix whose every beginning counts as a possible namespace. The work for an
 #: item grows with the square of this length.
 PREFIX_MAX: Final = 512
+#: The watch filter of an idle worker (docs/reference/extensions.md); etcd ignores it.
+FREE_ITEMS: Final = 100
 
 # Matches the end of a key that a queue has made: the time and random digits, the time again in a
 # priority queue, and the suffix of an item that was put back.
 _GENERATED: Final = re.compile(rb"(?<![^/])\d{34}(?P<numbered>/\d{19})?(/at-\d+/\d+)?\Z")
 _PRIORITY: Final = re.compile(rb"\d{5}/")
 _BOOKKEEPING: Final = re.compile(rb"(?<![^/])(%b|%b|%b)" % (CLAIMS, DELAYS, FAILED))
+_HIDING: Final = re.compile(CLAIMS + b"|" + DELAYS)
 
 
 def nested_folder(name: bytes) -> bytes:
@@ -38,6 +42,20 @@ def nested_folder(name: bytes) -> bytes:
     return b"" if found["numbered"] and _PRIORITY.fullmatch(folder) else folder
 
 
+def item_keys(key: bytes) -> list[bytes]:
+    """Return the keys of the items that a change of `key` may free: its own, and those it hides."""
+    if b"__" not in key:
+        return [key]
+    marks = _HIDING.finditer(key, 0, PREFIX_MAX + len(CLAIMS))
+    return [key, *(key[: mark.start()] + key[mark.end() :] for mark in marks)]
+
+
+def is_watchable(prefix: bytes) -> bool:
+    """Whether members wake the idle workers of the queue with this whole prefix."""
+    return prefix.endswith(b"/") and len(prefix) <= PREFIX_MAX
+
+
+@lru_cache(maxsize=64)
 def hiding_prefixes(prefix: bytes) -> tuple[bytes, ...]:
     """Return the prefixes of a queue's claims and delays, for each namespace that it may be in."""
     ends = range(len(prefix) if len(prefix) <= PREFIX_MAX else 1)

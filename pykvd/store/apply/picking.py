@@ -246,6 +246,11 @@ class Picker:
             ops.append(RangeOp(key, 0, serializable=False, options=counting))
         return TxnOp([], ops, [], single_keys=True)
 
+    def is_free(self, prefix: bytes, key: bytes) -> bool:
+        """Whether a key is an item of the queue below `prefix` that no claim or delay hides."""
+        queue = _Queue(prefix, b"", by_key=True, hiding=hiding_prefixes(prefix), needs_lease=True)
+        return queue.item(self._store, key) is not None
+
     def _refuse_holder(self, key: bytes) -> None:
         lease = self._store.lease_of.get(key, 0)
         stored = self._store.get(key) if is_holder(key, lease) else None

@@ -108,6 +108,8 @@ class Hub:
         #: Called by `flush` after a compaction. `api.v3.watch` assigns this
         #: callback.
         self.on_compaction: Callable[[], None] = lambda: None
+        #: Called after a snapshot has replaced the store; assigned like `on_compaction`.
+        self.on_resync: Callable[[], None] = lambda: None
         self._announced = store.compact_revision
         #: The number of events sent; an event counts once for each watcher that gets it.
         self.events_sent = 0
@@ -224,6 +226,7 @@ class Hub:
         for watcher in self._take_due(self._store.revision):
             self._lag(watcher)
         self.wake()
+        self.on_resync()
 
     # The methods below send live events to synced watchers.
 

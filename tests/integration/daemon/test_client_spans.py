@@ -182,6 +182,7 @@ def test_polling_an_empty_queue_creates_only_a_few_trace_spans_until_an_item_is_
     client, spans, requests, monkeypatch
 ):
     monkeypatch.setattr(items, "POLL_PAUSE", 0.005)
+    monkeypatch.setattr(items, "IDLE_PAUSE", 0.005)
     queue = client.queue("queues/idle")
     with ThreadPoolExecutor(1) as pool:
         claimed = pool.submit(queue.claim().__enter__)

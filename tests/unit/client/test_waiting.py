@@ -9,7 +9,7 @@ import pytest
 from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
 from pykvd.client.core.steps import Open, Receive, Send, Step
-from pykvd.client.recipes.waiting import until_deleted, until_put
+from pykvd.client.recipes.waiting import until_deleted
 from pykvd.pb import kv_pb2
 from pykvd.pb import rpc_pb2 as rpc
 from tests.unit.client.plans import Clock, play
@@ -68,18 +68,4 @@ def test_waiting_for_a_deletion_rereads_the_key_if_the_history_is_compacted(
     clock = Clock()
     server = Server(found, kv_pb2.Event(type=kv_pb2.Event.DELETE, kv=pair(0, NOW + 2)))
     play(until_deleted(Engine(Pool("a"), clock=clock), b"k", START, None), server, clock)
-    assert server.starts == starts
-
-
-@pytest.mark.parametrize(
-    ("found", "changed", "starts"),
-    [(pair(7, 7), 7, [START]), (None, NOW + 2, [START, NOW + 1])],
-)
-def test_waiting_for_a_put_rereads_the_key_if_the_history_is_compacted(
-    found: kv_pb2.KeyValue | None, changed: int, starts: list[int]
-) -> None:
-    clock = Clock()
-    server = Server(found, kv_pb2.Event(kv=pair(NOW + 2, NOW + 2)))
-    plan = until_put(Engine(Pool("a"), clock=clock), b"k", START, None, "")
-    assert play(plan, server, clock).mod_revision == changed
     assert server.starts == starts

@@ -1,0 +1,105 @@
+"""Wakes one idle worker for each item of a queue that becomes free.
+
+An idle worker watches its queue's prefix with the filter `FREE_ITEMS`. Instead of the changes, it
+gets a *wake-up*: a put event at the store's revision, with the key of a free item, or with an empty
+key if the worker has to read the queue itself. A wake-up is only a hint, so members need not agree.
+
+Invariant: while an item is free, further workers are woken, until each has been woken or has come
+since the item became free. So a worker that dies or is slow holds up an item only for a moment.
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from pykvd.common.etcd.queue_keys import PREFIX_MAX, item_keys
+from pykvd.store.apply.applier import Applier
+from pykvd.store.mvcc.store import Events
+from pykvd.store.watch.watcher import Watcher
+
+#: Seconds that woken workers get to take an item, before twice as many others are woken.
+PATIENCE: Final = 0.1
+
+
+class _Worker(NamedTuple):
+    wake: Callable[[Watcher, bytes], None]
+    #: The store's revision when the worker came, or was last woken.
+    revision: int
+
+
+class IdleWorkers:
+    """The workers that wait at this member."""
+
+    def __init__(self, applier: Applier) -> None:
+        self._store = applier.store
+        self._picker = applier.picker
+        #: The workers of each queue by its prefix, in the order of their `revision`.
+        self._queues: dict[bytes, OrderedDict[Watcher, _Worker]] = {}
+        self._changes: list[tuple[int, Events]] = []
+        applier.listeners.append(self._changed)
+
+    def add(self, watcher: Watcher, wake: Callable[[Watcher, bytes], None], start: int) -> None:
+        """Add a worker that has found no free item before the revision `start`."""
+        revision = self._store.revision
+        workers = self._queues.setdefault(watcher.selector.key, OrderedDict())
+        workers[watcher] = _Worker(wake, revision)
+        if start <= revision:
+            wake(watcher, b"")
+
+    def remove(self, watcher: Watcher) -> None:
+        """Forget a watcher, if it is an idle worker's."""
+        workers = self._queues.get(watcher.selector.key)
+        if workers and workers.pop(watcher, None) and not workers:
+            del self._queues[watcher.selector.key]
+
+    def wake_all(self) -> None:
+        """Have all workers read their queues, after changes that are unknown or too many."""
+        for prefix, workers in list(self._queues.items()):
+            self._wake(prefix, b"", self._store.revision, len(workers))
+
+    def _changed(self, revision: int, events: Events) -> None:
+        if self._queues:
+            if not self._changes:
+                asyncio.get_running_loop().call_soon(self._offer_changed)
+            self._changes.append((revision, events))
+
+    def _offer_changed(self) -> None:
+        changes, self._changes = self._changes, []
+        for revision, events in changes:
+            if not isinstance(events, list):  # a long write
+                self.wake_all()
+                return
+            # A delay ends with two deletions, which must not wake two workers.
+            for key in dict.fromkeys(key for event in events for key in item_keys(event.key)):
+                for prefix in self._queues_of(key):
+                    self._offer(prefix, key, revision, 1)
+
+    def _queues_of(self, key: bytes) -> Iterator[bytes]:
+        end = 0
+        while end := key.find(b"/", end, PREFIX_MAX) + 1:
+            if key[:end] in self._queues:
+                yield key[:end]
+
+    def _offer(self, prefix: bytes, key: bytes, revision: int, count: int) -> None:
+        """Wake `count` workers for an item that has changed at `revision`, if it is free."""
+        is_wanted = self._has_sleeper(prefix, revision)
+        if is_wanted and self._picker.is_free(prefix, key):
+            self._wake(prefix, key, revision, count)
+            if self._has_sleeper(prefix, revision):
+                loop = asyncio.get_running_loop()
+                loop.call_later(PATIENCE, self._offer, prefix, key, revision, 2 * count)
+
+    def _has_sleeper(self, prefix: bytes, revision: int) -> bool:
+        """Whether a queue has a worker that has been waiting since before `revision`."""
+        workers = self._queues.get(prefix)
+        return workers is not None and next(iter(workers.values())).revision < revision
+
+    def _wake(self, prefix: bytes, key: bytes, revision: int, count: int) -> None:
+        for _ in range(count):
+            if not self._has_sleeper(prefix, revision):
+                return
+            workers = self._queues[prefix]
+            watcher, worker = workers.popitem(last=False)
+            workers[watcher] = _Worker(worker.wake, self._store.revision)
+            worker.wake(watcher, key)
