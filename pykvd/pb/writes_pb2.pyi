@@ -23,7 +23,7 @@ class Ticket(_message.Message):
     def __init__(self, epoch: _Optional[int] = ..., since: _Optional[int] = ..., level: _Optional[int] = ...) -> None: ...
 
 class WriteRequest(_message.Message):
-    __slots__ = ("epoch", "since", "writer", "sequence", "doubted", "request", "leases", "increment", "pick", "max_bytes", "spare_room", "refuse_holders")
+    __slots__ = ("epoch", "since", "writer", "sequence", "doubted", "request", "leases", "increment", "pick", "max_bytes", "spare_room", "refuse_holders", "deletions")
     class Pick(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         NONE: _ClassVar[WriteRequest.Pick]
@@ -44,6 +44,7 @@ class WriteRequest(_message.Message):
     MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
     SPARE_ROOM_FIELD_NUMBER: _ClassVar[int]
     REFUSE_HOLDERS_FIELD_NUMBER: _ClassVar[int]
+    DELETIONS_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     since: int
     writer: bytes
@@ -56,4 +57,5 @@ class WriteRequest(_message.Message):
     max_bytes: int
     spare_room: bool
     refuse_holders: bool
-    def __init__(self, epoch: _Optional[int] = ..., since: _Optional[int] = ..., writer: _Optional[bytes] = ..., sequence: _Optional[int] = ..., doubted: _Optional[bool] = ..., request: _Optional[bytes] = ..., leases: _Optional[_Iterable[_Union[_rpc_pb2.LeaseGrantRequest, _Mapping]]] = ..., increment: _Optional[bool] = ..., pick: _Optional[_Union[WriteRequest.Pick, str]] = ..., max_bytes: _Optional[int] = ..., spare_room: _Optional[bool] = ..., refuse_holders: _Optional[bool] = ...) -> None: ...
+    deletions: int
+    def __init__(self, epoch: _Optional[int] = ..., since: _Optional[int] = ..., writer: _Optional[bytes] = ..., sequence: _Optional[int] = ..., doubted: _Optional[bool] = ..., request: _Optional[bytes] = ..., leases: _Optional[_Iterable[_Union[_rpc_pb2.LeaseGrantRequest, _Mapping]]] = ..., increment: _Optional[bool] = ..., pick: _Optional[_Union[WriteRequest.Pick, str]] = ..., max_bytes: _Optional[int] = ..., spare_room: _Optional[bool] = ..., refuse_holders: _Optional[bool] = ..., deletions: _Optional[int] = ...) -> None: ...

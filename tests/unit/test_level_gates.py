@@ -45,8 +45,8 @@ from tests.unit.client.virtual_runs import at_level, running
 from tests.unit.pykvctl.provisioning.model import Model
 from tests.unit.pykvctl.provisioning.operator import install
 from tests.unit.store.apply.envelopes import restart, send
-from tests.unit.store.apply.machine import Machine, put_op
-from tests.unit.store.apply.picks import picked
+from tests.unit.store.apply.machine import Machine, delete_op, put_op
+from tests.unit.store.apply.picks import CLAIM, picked
 from tests.unit.store.apply.quotas import NO_SPACE, grow, limit
 from tests.unit.store.archive import cluster as archiving
 
@@ -259,14 +259,22 @@ def the_pick_beside_a_delay_outside_the_template(level):
         return picked(machine, WriteRequest.BY_KEY)[0]
 
 
-@gate("_template", outcomes={5: "pick needs a known order", 6: OK})
+@gate("_is_valid", outcomes={5: "pick needs a known order", 6: OK})
 async def a_look_without_a_comparison(level):
     async with member_at(level) as member:
         look = rpc.TxnRequest(success=[READ])
         return await refusal_of(member, lambda: member.write("", "Writes.Txn", look, pick="BY_KEY"))
 
 
-@gate("Items._member_decides", outcomes={5: 0, 6: 1})
+@gate("_is_valid", outcomes={5: "pick needs a known order", 6: OK})
+async def a_pick_with_a_deletion(level):
+    async with member_at(level) as member:
+        both = rpc.TxnRequest(compare=CLAIM.compare, success=[*CLAIM.success, delete_op(b"old")])
+        fields = {"pick": "BY_KEY", "deletions": 1}
+        return await refusal_of(member, lambda: member.write("", "Writes.Txn", both, **fields))
+
+
+@gate("Items.member_decides", outcomes={5: 0, 6: 1})
 def the_picks_of_a_worker_that_has_seen_a_nested_queue(level):
     with patch.object(Items, "pick", autospec=True, side_effect=Items.pick) as pick:
 

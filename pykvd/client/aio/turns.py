@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, TypeVar
 from pykvd.client.aio import functions
 from pykvd.client.aio.acquisition import Acquisition
 from pykvd.client.errors import EtcdError
-from pykvd.client.recipes import tenures
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -32,19 +31,22 @@ async def work(
     handler: Callable[[Claim[Lease], bytes], Awaitable[object]],
 ) -> None:
     """Call `handler` with one claim and its item's value after the other."""
-    while worker.pace.goes_on():
-        turn = worker.next_turn()
-        use = Acquisition(runner, turn)
-        block = tenures.begin()
-        block.stand_for(use)
-        try:
-            if (value := await use.run(turn.begin(block))) is not None:
-                if worker.timeout is not None:
-                    runner.spawn(turn.watch_time(), turn.handler_ended.set)
-                await _take_turn(use, partial(handler, turn.claim, value), worker.timeout)
-        finally:
-            if use.active:
-                await use.abandon()
+    use = Acquisition(runner, worker)
+    try:
+        while worker.acquired or worker.pace.goes_on():
+            if not worker.acquired:
+                await use.run(worker.begin())
+                continue
+            turn = worker.turn
+            call = partial(handler, turn.claim, turn.value)
+            turn.start(call)
+            if worker.timeout is not None:
+                runner.spawn(turn.watch_time(), turn.handler_ended.set)
+            await _take_turn(use, call, worker.timeout)
+            del turn, call  # an idle worker must not keep the last value in memory
+    finally:
+        if use.active:
+            await use.abandon()
 
 
 async def schedule(

@@ -124,11 +124,16 @@ class Session(Generic[L]):
         return lease
 
     def begin_with(
-        self, lease_id: int, request: rpc.TxnRequest, fields: WriteRequest, deadline: float | None
+        self,
+        lease_id: int,
+        request: rpc.TxnRequest,
+        fields: WriteRequest,
+        deadline: float | None,
+        holds: Callable[[rpc.TxnResponse], bool] = lambda response: bool(response.responses),
     ) -> Plan[rpc.TxnResponse | None]:
         """Grant our own lease in the Txn that puts the recipe's key; raises Unimplemented.
 
-        Returns None if nothing is held: no operation ran, or the lease has ended already.
+        Returns None if nothing is held: `holds` says so, or the lease has ended already.
         """
         engine = self.engine
         self.granted_at = self.engine.clock()
@@ -143,7 +148,7 @@ class Session(Generic[L]):
             note(lease_id)
             try:
                 response = yield from expiring.write_with_leases(engine, request, fields, deadline)
-                if not response.responses:
+                if not holds(response):
                     return None
                 self.lease = lease
                 self.ends_with_key = True

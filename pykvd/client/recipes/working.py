@@ -11,8 +11,8 @@ from pykvd.client import errors
 from pykvd.client.core.misuse import quoted
 from pykvd.client.core.steps import Await
 from pykvd.client.inputs import arguments
-from pykvd.client.recipes import dead_letters
-from pykvd.client.recipes.claim import Claim
+from pykvd.client.recipes import dead_letters, tenures
+from pykvd.client.recipes.job_claim import JobClaim
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.turns import Pace, is_transient
 from pykvd.client.runtime.log import jobs_logger
@@ -22,10 +22,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.client.core.steps import Plan, Signal
-    from pykvd.client.recipes.claim import RetryDelay
+    from pykvd.client.recipes.claim import Claim, RetryDelay
     from pykvd.client.recipes.queue import BaseQueue
     from pykvd.client.recipes.session import Session
-    from pykvd.client.recipes.tenures import Tenure
     from pykvd.common.clocks import Duration
 
 STORE_DELAY: Final = 10
@@ -39,7 +38,10 @@ def progress(claim: Claim[L], value: bytes) -> Plan[bool]:
 
 
 class Worker(Generic[L]):
-    """The options and the pace of one call of `work`. Raises TypeError or ValueError."""
+    """One call of `work`; a `turns.Turn` that stands for one job after the other.
+
+    Raises TypeError or ValueError.
+    """
 
     def __init__(
         self,
@@ -54,23 +56,50 @@ class Worker(Generic[L]):
         self.timeout = (
             None if job_timeout is None else arguments.seconds("job_timeout", job_timeout)
         )
-        self._new_claim: Callable[[Session[L]], Claim[L]] = partial(
-            Claim, queue, attempts=attempts, retry_delay=retry_delay
+        self._new_claim: Callable[[Session[L]], JobClaim[L]] = partial(
+            JobClaim, queue, attempts=attempts, retry_delay=retry_delay
         )
         self._session = session
+        self.turn = self._new_turn()
+        """The turn that has a job, or else waits for the next one."""
 
-    def next_turn(self) -> JobTurn[L]:
-        """Prepare for the next job."""
+    @property
+    def acquired(self) -> bool:
+        """Whether the worker has an item."""
+        return self.turn.claim.has_item or self.turn.claim.is_ahead
+
+    def abandon(self) -> Plan[None]:
+        """Give up the item, without an outcome."""
+        return self.turn.abandon()
+
+    def begin(self) -> Plan[None]:
+        """Wait for an item; there is none after a stop or a transient error."""
+        if not self.turn.claim.is_ahead:
+            self.turn = self._new_turn()
+        yield from self.turn.begin()
+
+    def end(self, failure: BaseException | None) -> Plan[None]:
+        """End the present job; after a success the worker may have its next item at once."""
+        ended = self.turn
+        self.turn = self._new_turn()
+        yield from ended.end(failure, self.turn.claim)
+        if self.turn.claim.is_ahead:
+            yield from self.begin()
+
+    def _new_turn(self) -> JobTurn[L]:
         return JobTurn(self._new_claim(self._session.another()), self.pace, self.timeout)
 
 
 class JobTurn(Generic[L]):
-    """One attempt at one item; a `turns.Turn`."""
+    """One attempt at one item."""
 
-    def __init__(self, claim: Claim[L], pace: Pace, timeout: float | None) -> None:
+    def __init__(self, claim: JobClaim[L], pace: Pace, timeout: float | None) -> None:
         self.claim = claim
         claim.record = dead_letters.NO_REPORT
         claim.outlasts = pace.goes_on
+        self.value = b""
+        """The item's value when it was claimed."""
+        self._has_begun = False
         self._engine = claim.session.engine
         self._pace = pace
         self._timeout = timeout
@@ -80,33 +109,32 @@ class JobTurn(Generic[L]):
         self._timer_ended = self._engine.watches.signal()
         self._timer_error: Exception | None = None
 
-    @property
-    def acquired(self) -> bool:
-        """Whether the turn has an item."""
-        return self.claim.has_item
-
     def abandon(self) -> Plan[None]:
-        """Give up the claim, without an outcome."""
+        """Give up the claim, without an outcome; a job that has not begun keeps its attempt."""
         self.handler_ended.set()
-        return self.claim.abandon()
+        return self.claim.abandon() if self._has_begun else self.claim.withdraw()
 
-    def begin(self, block: Tenure) -> Plan[bytes | None]:
-        """Wait for an item and return its value; None after a stop or a transient error."""
+    def begin(self) -> Plan[None]:
+        """Wait for an item; the claim has none after a stop or a transient error."""
         claim = self.claim
         # A stop interrupts only waits: an interrupted write could use an attempt.
-        claiming = claim.begin(block, None, blocking=True)
+        claiming = claim.begin(None, None, blocking=True)
         try:
             value = yield from self._pace.unless_stopped(claiming, lambda: not claim.is_writing)
-            if value is None or self._pace.goes_on():
-                return value
-            yield from claim.give_back()
+            self.value = value or b""
+            if claim.has_item and not self._pace.goes_on():
+                yield from claim.give_back()
         except errors.EtcdError as error:
             yield from self._pace.outlast(error)
         except RuntimeError as complaint:
             if not claim.complaint:
                 raise
             jobs_logger().warning("%s", str(complaint))
-        return None
+
+    def start(self, call: Callable[[], object]) -> None:
+        """Note that the present thread or task is about to run `call`, which calls the handler."""
+        self.claim.refuse_puts_of(tenures.begin(call))
+        self._has_begun = True
 
     def watch_time(self) -> Plan[None]:
         """Fail the attempt if the handler has not ended in time; runs beside the handler."""
@@ -122,8 +150,11 @@ class JobTurn(Generic[L]):
         finally:
             self._timer_ended.set()
 
-    def end(self, failure: BaseException | None) -> Plan[None]:
-        """Delete the item, or after a `failure` of the handler have it tried again."""
+    def end(self, failure: BaseException | None, successor: JobClaim[L]) -> Plan[None]:
+        """Delete the item, or after a `failure` of the handler have it tried again.
+
+        The deletion may claim the next item for `successor`.
+        """
         self.handler_ended.set()
         is_interrupt = failure is not None and not isinstance(failure, Exception)
         if next(self._endings):
@@ -136,13 +167,15 @@ class JobTurn(Generic[L]):
             release = self._release(failure)
             yield from block_ends.ending(self.claim.key, self._engine, release, type(failure))
         else:
-            yield from self._release(failure)
+            yield from self._release(failure, successor if self._pace.goes_on() else None)
 
-    def _release(self, failure: BaseException | None) -> Plan[None]:
+    def _release(
+        self, failure: BaseException | None, successor: JobClaim[L] | None = None
+    ) -> Plan[None]:
         claim = self.claim
         try:
             if failure is None:
-                yield from claim.end(done=True)
+                yield from claim.hand_over(successor) if successor else claim.end(done=True)
             elif is_transient(failure) and isinstance(failure, errors.Unavailable | errors.NoSpace):
                 yield from self._wait_for_store(failure)
                 return

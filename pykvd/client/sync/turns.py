@@ -9,7 +9,6 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from pykvd.client.errors import EtcdError
-from pykvd.client.recipes import tenures
 from pykvd.client.sync import functions
 from pykvd.client.sync.acquisition import Acquisition
 
@@ -34,19 +33,22 @@ def work(
     handler: Callable[[Claim[Lease], bytes], object],
 ) -> None:
     """Call `handler` with one claim and its item's value after the other."""
-    while worker.pace.goes_on():
-        turn = worker.next_turn()
-        use = Acquisition(runner, turn)
-        block = tenures.begin()
-        block.stand_for(use)
-        try:
-            if (value := use.run(turn.begin(block))) is not None:
-                if worker.timeout is not None:
-                    runner.spawn(turn.watch_time(), turn.handler_ended.set)
-                _take_turn(use, partial(handler, turn.claim, value), worker.timeout)
-        finally:
-            if use.active:
-                use.abandon()
+    use = Acquisition(runner, worker)
+    try:
+        while worker.acquired or worker.pace.goes_on():
+            if not worker.acquired:
+                use.run(worker.begin())
+                continue
+            turn = worker.turn
+            call = partial(handler, turn.claim, turn.value)
+            turn.start(call)
+            if worker.timeout is not None:
+                runner.spawn(turn.watch_time(), turn.handler_ended.set)
+            _take_turn(use, call, worker.timeout)
+            del turn, call  # an idle worker must not keep the last value in memory
+    finally:
+        if use.active:
+            use.abandon()
 
 
 def schedule(

@@ -32,6 +32,7 @@ from pykvd.store.mvcc.record import MAIN_SHIFT, parse
 from pykvd.store.mvcc.store import Store
 
 OPERATIONS_MAX: Final = 4
+DELETIONS_MAX: Final = 8
 #: To find a work queue's next free item, a member first scans this many of its keys. Only if that
 #: is not enough does it start to keep the queue's free items sorted in memory.
 SHORT = 16
@@ -71,6 +72,27 @@ def is_template(request: TxnOp) -> bool:
         and 0 < len(request.success) <= OPERATIONS_MAX
         and not any(op.options or op.revision for op in reads)
         and [(each.target, each.result, each.number) for each in request.compare] in ([], [absent])
+    )
+
+
+def split(request: TxnOp, deletions: int) -> tuple[TxnOp, TxnOp]:
+    """Split a Txn into its template and its guarded deletions (`WriteRequest.deletions`)."""
+    single_keys = request.single_keys
+    return (
+        TxnOp(request.compare[:1], request.success[:-deletions], request.failure, single_keys),
+        TxnOp(request.compare[1:], request.success[-deletions:], [], single_keys),
+    )
+
+
+def is_template_with_deletions(request: TxnOp, deletions: int) -> bool:
+    """Return whether a Txn is a template that writes, followed by valid guarded deletions."""
+    template, guarded = split(request, deletions)
+    return (
+        is_template(template)
+        and not is_read_only(template)
+        and deletions <= DELETIONS_MAX
+        and len(guarded.compare) <= OPERATIONS_MAX
+        and all(isinstance(op, DeleteOp) for op in guarded.success)
     )
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from pykvd.api.v3 import idle_workers
 from pykvd.client import errors
 from pykvd.client.aio import acquisition
 from pykvd.client.core.watching import WatchPosition
@@ -12,6 +13,7 @@ from pykvd.client.recipes import (
     claim,
     election,
     items,
+    job_claim,
     leading,
     line,
     queue,
@@ -181,6 +183,16 @@ def test_simulation_catches_a_planted_bug_in_what_a_pick_spares(
     monkeypatch.setattr(owner, name, broken)
     monkeypatch.setattr(NameChecks, "skips", lambda *_: False)
     finds(text, recipe="neighbours", level=6)
+
+
+def test_simulation_catches_a_planted_bug_where_the_end_of_a_delay_wakes_no_worker(monkeypatch):
+    monkeypatch.setattr(idle_workers, "item_keys", lambda key: [key])
+    finds("sleeps while", recipe="queue claim", level=6, workers=1, seconds=20)
+
+
+def test_simulation_catches_a_planted_bug_where_a_stopped_worker_uses_an_attempt(monkeypatch):
+    monkeypatch.setattr(job_claim.JobClaim, "give_back", claim.Claim.abandon)
+    finds("has lost an attempt", recipe="work", level=6, latency=0.2)
 
 
 def test_simulation_catches_a_planted_bug_where_a_queue_wait_ends_at_its_first_failed_read(

@@ -12,7 +12,7 @@ import pytest
 
 from pykvd.client import errors, put
 from tests.unit.client.simulated.network import Faults
-from tests.unit.client.virtual_runs import as_actor, at_level, running
+from tests.unit.client.virtual_runs import as_actor, at_level, running, work
 
 pytestmark = pytest.mark.slow
 both_clients = pytest.mark.parametrize("kind", ["asyncio", "blocking"])
@@ -98,6 +98,79 @@ def test_a_stop_at_any_moment_uses_no_attempt_and_lets_a_begun_job_finish(world,
 
     as_actor(world, kind, scenario)
     assert attempts == [1] * 13
+
+
+@both_clients
+def test_a_job_of_a_backlog_takes_one_write_and_its_guard_ends_with_it(kind):
+    world = at_level(6)
+    values = [b"%d" % number for number in range(20)]
+    seen = []
+
+    async def scenario(actor):
+        async def handler(job):
+            for _, earlier in seen[-1:]:
+                assert not await actor.do(actor.client.txn().when(earlier).commit)
+            seen.append((job.value, job.held()))
+
+        await work_for(world, actor, 3, handler, values, attempts=1)
+        assert world.store.writes == 2 + len(values)  # with the put and the first claim
+        assert (world.store.keys(b""), world.store.leases) == ([], {})
+
+    as_actor(world, kind, scenario)
+    assert [value for value, _ in seen] == values
+
+
+@pytest.mark.parametrize("latency", [0.01, 1.0])
+@pytest.mark.parametrize("way", ["stop", "cancel"])
+def test_a_worker_that_ends_while_it_finishes_a_job_leaves_the_next_job_its_attempt(way, latency):
+    world = at_level(6)
+
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        stop = asyncio.Event()
+
+        async def handler(_):
+            world.network.faults = Faults(latency=latency)
+            world.store.changed.append(end)
+
+        def end():
+            world.store.changed.remove(end)
+            assert len(world.store.keys(b"__claims/q/attempts/")) == 1
+            world.loop.call_soon(stop.set if way == "stop" else working.cancel)
+
+        await queue.put_many(["done", "next"])
+        working = asyncio.ensure_future(queue.work(handler, attempts=1, stop=stop))
+        await asyncio.wait([working])
+        await asyncio.sleep(5 * latency)
+        assert await work(queue, attempts=1, blocking=False) == (b"next", 1)
+
+
+@pytest.mark.parametrize("event", ["is put again", "loses its claim", "meets a full quota"])
+def test_a_backlog_is_finished_although_the_write_for_two_jobs_is_refused(event):
+    world = at_level(6)
+    seen = []
+
+    @running(world)
+    async def _(client):
+        async def handler(job):
+            seen.append(job.value)
+            if job.value != b"first":
+                return
+            if event == "is put again":
+                await other.put(job.key, "again")
+            elif event == "loses its claim":
+                await other.delete(b"__claims/" + job.key)
+            else:
+                await other.quotas.set("__claims/", max_bytes=1)
+
+        async with world.client(2) as other:
+            await client.queue("q").put_many(["first", "second"])
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(client.queue("q").work(handler, attempts=1), 5)
+        assert (world.store.keys(b""), world.store.leases) == ([], {})
+
+    assert seen == [b"first", b"second"] + [b"again"] * (event == "is put again")
 
 
 @both_clients

@@ -10,11 +10,21 @@ from tests.unit.api.v3.envelopes import IS_FREE, READ, TAKE, log_index
 from tests.unit.api.v3.secured import DENIED, EVERYTHING, OK, all_but, secured, verdict
 
 PUT, DELETE = rpc.PutRequest(key=b"k", value=b"1"), rpc.DeleteRangeRequest(key=b"k")
+CLAIM = {"request_put": {"key": b"c/"}}
 NO_TEMPLATE = "pick needs a known order, and a Txn of the form"
 
 
 def pick(*success, order="BY_KEY", **more):
     return "Txn", rpc.TxnRequest(success=success, **more), {"pick": order}
+
+
+def finishing(*deletions, template=(READ, CLAIM), guards=()):
+    request = rpc.TxnRequest(compare=[IS_FREE, *guards], success=[*template, *deletions])
+    return "Txn", request, {"pick": "BY_KEY", "deletions": len(deletions)}
+
+
+def deletion(key):
+    return {"request_delete_range": {"key": key}}
 
 
 def leases(count):
@@ -44,6 +54,12 @@ WRONG = [
     (*pick(TAKE, compare=[IS_FREE | {"create_revision": 1}]), NO_TEMPLATE),
     (*pick(TAKE, compare=[IS_FREE | {"result": "GREATER"}]), NO_TEMPLATE),
     (*pick(TAKE, compare=[{"key": b"c/", "target": "MOD", "mod_revision": 0}]), NO_TEMPLATE),
+    ("Txn", rpc.TxnRequest(success=[TAKE]), {"deletions": 1}, "only a pick can bring deletions"),
+    (*finishing(CLAIM), NO_TEMPLATE),
+    (*finishing(*[deletion(b"k")] * 9), NO_TEMPLATE),
+    (*finishing(deletion(b"k"), template=[]), NO_TEMPLATE),
+    (*finishing(deletion(b"k"), template=[READ]), NO_TEMPLATE),
+    (*finishing(deletion(b"k"), guards=[IS_FREE] * 5), NO_TEMPLATE),
     ("Txn", b"\xff", {"pick": "BY_KEY"}, "unmarshal"),
 ]
 
@@ -87,3 +103,21 @@ async def test_queue_peek_needs_read_permission_on_all_items_and_claims_and_adds
         answer = await member.write("user", "Writes.Txn", look, **fields)
         assert answer.responses[0].response_range.kvs[0].key == b"q/1"
         assert await log_index(member) == before
+
+
+async def test_a_pick_with_deletions_changes_nothing_if_a_guard_fails_or_a_key_is_refused(tmp_path):
+    async def write(user, *deletions, **options):
+        _, request, fields = finishing(*deletions, **options)
+        return await member.write(user, "Writes.Txn", request, **fields)
+
+    async with secured(tmp_path) as member:
+        await member.root("KV.Put", key=b"q/1")
+        revision = (await member.root("KV.Put", key=b"old")).header.revision
+        await member.grant(all_but(auth_pb2.Permission.WRITE, b"old"))
+        assert verdict(await write("user", deletion(b"old"))) == DENIED
+        assert Failure.DUPLICATE_KEY.text in verdict(await write("root", deletion(b"c/1")))
+        refused = await write("root", deletion(b"old"), guards=[IS_FREE | {"key": b"old"}])
+        assert (refused.succeeded, refused.header.revision) == (False, revision)
+        done = await write("root", deletion(b"old"))
+        assert done.responses[0].response_range.kvs[0].key == b"q/1"
+        assert done.responses[-1].response_delete_range.deleted == 1

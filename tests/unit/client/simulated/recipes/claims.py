@@ -68,6 +68,7 @@ class Claiming(Queueing):
             if not job.item:
                 self.check_empty(actor, error)
                 self.check_patience(actor, error, job.began, timeout)
+                self.check_awake(actor, job.began)
             is_late = self.run.now - job.began >= min(timeout or 5, 5)
             if is_late or not isinstance(error, errors.Unavailable):
                 self._given_up.append((job.began, self.run.now))
@@ -199,6 +200,7 @@ class _Job:
 
     async def work(self, value):
         scenario, actor = self._scenario, self._actor
+        scenario.check_awake(actor, self.began)
         self.item, self._kv = scenario.delivered(actor, value), scenario.puts_of(value)[-1]
         self._mine = scenario.told(actor, self._claim, self._kv, self._since)
         self.item.tries += bool(self._attempts)

@@ -235,6 +235,29 @@ class Queueing(Scenario):
             is_down = any(went < now - 2 and now < back for went, back, _ in outages)
             require(not is_down, f"{actor.name} takes an outage for an empty queue")
 
+    def check_awake(self, actor, began):
+        """No item has stayed free for long during a wait that has just ended."""
+        if self.plan.level < Level.V0_15 or self.run.storm.was_full:
+            return  # a worker may lose every race, or find no room for its claim
+        if self.run.troubled(actor):
+            return
+        longest = 2.5 + 20 * self.plan.latency
+        first = self.history.revision_at(began)
+        free_since = dict.fromkeys(self._free_at(first), began)
+        for revision in range(first + 1, self.history.revision + 2):
+            is_past = revision <= self.history.revision
+            time = self.history.time_of(revision) if is_past else self.run.now
+            late = [key for key, since in free_since.items() if time - since > longest]
+            require(not late, f"{actor.name} sleeps while {late} is free")
+            if is_past:
+                free_since = {key: free_since.get(key, time) for key in self._free_at(revision)}
+
+    def _free_at(self, revision):
+        delays = self.base + b"__delays/q/"
+        hiding = self.history.at(revision, self.hiding) + self.history.at(revision, delays)
+        hidden = {self.prefix + kv.key[len(delays) :] for kv in hiding if kv.lease}
+        return {kv.key for kv in self.history.at(revision, self.prefix)} - hidden
+
     def delivered(self, actor, value):
         actor.note(f"gets {value}")
         require(value in self.items, f"{actor.name} gets {value}, which nobody has put")
@@ -313,8 +336,10 @@ class Getting(Queueing):
         except (GaveUp, TimeoutError, errors.EtcdError) as error:
             self.check_empty(actor, error)
             self.check_patience(actor, error, began, timeout)
+            self.check_awake(actor, began)
             self._calls.append((actor, began, self.run.now))
             raise
+        self.check_awake(actor, began)
         item, kv = self.delivered(actor, value), self.puts_of(value)[-1]
         require(len(item.workers) == 1, f"{value} is delivered twice")
         require(not item.is_cancelled, f"{value} is delivered, although cancelled")

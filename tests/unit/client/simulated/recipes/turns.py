@@ -2,6 +2,7 @@
 
 import json
 import threading
+from collections import Counter
 from datetime import timedelta
 from functools import partial
 
@@ -41,7 +42,10 @@ class _Turning(Scenario):
 
 
 class Working(_Turning):
-    """Each job is done or is a dead letter, and a job that always fails is never deleted."""
+    """Each job is done or is a dead letter, and a job that always fails is never deleted.
+
+    Without faults no attempt is lost, although workers claim ahead and stop at any moment.
+    """
 
     method = "queue"
     needs_namespace = True
@@ -49,6 +53,7 @@ class Working(_Turning):
     def __init__(self, run):
         super().__init__(run)
         self._done = set()
+        self._deliveries = Counter()
         self._jobs = [b"job %d" % number for number in range(6)] + [b"fails", b"hangs"]
 
     async def prepare(self, actor):
@@ -58,6 +63,11 @@ class Working(_Turning):
     async def round(self, actor):
         async def handle(job):
             require(job.attempt <= 3, f"{job} has too many attempts")
+            self._deliveries[job.key] += 1
+            if not self._is_disturbed():
+                require(job.attempt == self._deliveries[job.key], f"{job} has lost an attempt")
+                is_repeated = job.value in self._done and job.value != b"hangs"
+                require(not is_repeated, f"{job} is done twice")
             await actor.sleep(6 if job.value == b"hangs" else self.rng.uniform(0, 0.5))
             if job.value == b"fails":
                 raise KeyError
@@ -78,6 +88,11 @@ class Working(_Turning):
         dead = [kv.value for kv in self.history.now(self.base + b"__failed/q/")]
         require(self._done | set(dead) == set(self._jobs), f"jobs are lost: {self._done}, {dead}")
         require(dead.count(b"fails") == dead.count(b"hangs") == 1, f"dead letters: {dead}")
+        require(len(dead) == 2 or self._is_disturbed(), f"good jobs are dead letters: {dead}")
+
+    def _is_disturbed(self):
+        has_faults = self.run.world.network.troubles or "interrupts" in self.plan.faults
+        return has_faults or self.edited or self.run.storm.was_full
 
     def keeps(self, kv):
         return kv.key.startswith(self.base + b"__failed/")

@@ -1,0 +1,134 @@
+"""The claims of `work`, where the write that finishes one item also claims the next.
+
+An item that was claimed *ahead* in that way has used an attempt, although no handler has seen it.
+So a worker that stops gives such an item back.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING, Final
+
+from pykvd.client import errors
+from pykvd.client.recipes.claim import Claim
+from pykvd.client.recipes.items import Items
+from pykvd.client.recipes.session import L
+from pykvd.client.services import leases
+from pykvd.client.services.cancellation import finished
+from pykvd.client.txn import delete
+from pykvd.pb.rpc_pb2 import TxnRequest
+from pykvd.pb.writes_pb2 import WriteRequest
+
+if TYPE_CHECKING:
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.recipes.rewrites import ClaimedItem
+    from pykvd.client.recipes.tenures import Tenure
+    from pykvd.client.values import TxnResult
+    from pykvd.pb.rpc_pb2 import TxnResponse
+
+STOP_PAUSE: Final = 1.0
+"""Seconds between two looks at `stop` while a worker waits for an item."""
+
+
+class JobClaim(Claim[L]):
+    """A worker's claim on one job."""
+
+    #: The result of the pick that has claimed an item ahead, until `begin` accepts that item.
+    _ahead: TxnResult | None = None
+
+    @property
+    def is_ahead(self) -> bool:
+        """Whether an item is claimed already, which `begin` will deliver."""
+        return self._ahead is not None
+
+    def refuse_puts_of(self, handler: Tenure) -> None:
+        """Name the call that works on the item, and so must not put it."""
+        assert self._item is not None
+        self._item.refuse_puts_of(handler)
+
+    def hand_over(self, successor: JobClaim[L]) -> Plan[None]:
+        """Delete the item; if servers allow it, claim the next for `successor` in that write."""
+        is_tried = False
+
+        def finish(item: ClaimedItem) -> Plan[None]:
+            nonlocal is_tried
+            if not is_tried:
+                is_tried = True
+                removal = self._counts.removal(has_counted=self._counts_ahead)
+                finishing = self._guarded(item).then(*removal, delete(self._claim_key))
+                if (yield from successor.claim_ahead(finishing.request)):
+                    self.session.emptied()
+                    return
+            yield from self._finish(item)
+
+        self.acquired = False
+        return self._let_go(finish)
+
+    def claim_ahead(self, finishing: TxnRequest) -> Plan[bool]:
+        """Apply another claim's guarded deletions, and claim an item if one is free.
+
+        Returns False if the deletions were not applied. Raises Unavailable.
+        """
+        items = self._new_search()
+        if not items.member_decides:
+            return False
+        write = self._writing(self._pick_after(items, finishing))
+        try:
+            return (yield from finished(self._engine, write, lambda _: self.withdraw()))
+        except errors.Unavailable:
+            raise
+        # A refusal of the claim, as by a quota, must not keep the finished item in the queue.
+        except (errors.EtcdError, ValueError):
+            return False
+
+    def withdraw(self) -> Plan[None]:
+        """Give back an item that no handler has seen.
+
+        While a write is under way this does nothing: `claim_ahead` calls it again afterwards.
+        """
+        if not self.is_writing:
+            self.outlasts = lambda: False
+            yield from self._writing(self._withdraw())
+
+    def _withdraw(self) -> Plan[None]:
+        ahead, self._ahead = self._ahead, None
+        try:
+            if ahead:
+                with contextlib.suppress(RuntimeError):  # the item's writes have set it aside
+                    self._item = yield from self._accept(self._new_search(), ahead, None)
+            yield from self.give_back()
+        except errors.EtcdError as error:
+            yield from self.session.give_up(error, None)
+
+    def _new_search(self) -> Items:
+        return Items(self._queue, is_claiming=True, longest_step=STOP_PAUSE)
+
+    def _search(self, items: Items, deadline: float | None, *, blocking: bool) -> Plan[TxnResult]:
+        ahead, self._ahead = self._ahead, None
+        return ahead or (yield from super()._search(items, deadline, blocking=blocking))
+
+    def _pick_after(self, items: Items, finishing: TxnRequest) -> Plan[bool]:
+        self._lease_id = leases.new_id()
+        template = self._template(items)
+        request = TxnRequest()
+        request.CopyFrom(template)
+        request.MergeFrom(finishing)
+        deletions = len(finishing.success)
+        fields = WriteRequest(pick=self._queue.order, spare_room=True, deletions=deletions)
+        is_applied = False
+
+        def has_item(response: TxnResponse) -> bool:
+            nonlocal is_applied
+            is_applied = response.succeeded
+            return len(response.responses) > deletions
+
+        picking = self.session.begin_with(self._lease_id, request, fields, None, has_item)
+        try:
+            response = yield from picking
+            if response:
+                del response.responses[-deletions:]
+                self._ahead = items.picked(template, response)
+        except errors.EtcdError as error:
+            yield from self.session.give_up(error, None)
+            raise
+        return is_applied
