@@ -96,6 +96,12 @@ class Lease:
         while some := list(islice(keys, step)):
             yield from portions(some, step)
 
+    def copied_portions(self, step: int) -> Iterator[list[bytes]]:
+        """Like `portions`, but of a copy of the present keys, so that the lease may change."""
+        if self.ordered is None:
+            return in_order(list(self.keys), step)
+        return portions(list(self.ordered), step)
+
 
 class Lessor:
     """Holds all leases of a member and, on the leader, decides when they expire."""

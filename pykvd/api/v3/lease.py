@@ -1,7 +1,7 @@
 """The Lease service."""
 
 import asyncio
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 
@@ -25,18 +25,21 @@ from pykvd.common.etcd.protowire import (
     delimited,
     varint,
 )
-from pykvd.common.steps import STEP, Budget, Work, in_order, joined
+from pykvd.common.steps import ITEM_BYTES, STEP, Budget, Work, joined
 from pykvd.net.transport import Call, Stream, StreamHandler, StreamReceiver, UnaryHandler
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply import lease_ttl
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
+from pykvd.store.lessor import Lease
 
 #: The peer call that asks the leader for a lease's remaining time.
 TIME_TO_LIVE = "lease-time-to-live"
 #: etcd's bookkeeping cost of a lease against the quota, in bytes.
 LEASE_COST = 64
+#: The leader lists up to this many keys of a lease without a task, which would cost more than they.
+_LISTED_AT_ONCE = STEP // 4
 
 
 class LeaseIds:
@@ -136,10 +139,26 @@ class LeaseService:
         """Return the remaining seconds of a lease, from the leader, and its keys if requested."""
         request = decode(rpc.LeaseTimeToLiveRequest, payload)
         self._access.require_user(call, "lease_time_to_live")
-        if self._local.is_leader and request.ID in self._lessor.leases and not request.keys:
-            return self._applier.present_header() + self._time_to_live(request.ID)
-        self._tasks.run(call, self._ask_time_to_live(call, payload))
-        return None
+        lease = self._lessor.leases.get(request.ID) if self._local.is_leader else None
+        if lease is None or (request.keys and not self._may_list_at_once(lease)):
+            self._tasks.run(call, self._ask_time_to_live(call, payload))
+            return None
+        response = self._applier.present_header() + self._time_to_live(request.ID)
+        if request.keys:
+            self._access.permit(
+                call, "lease_time_to_live", self._permissions.check_reads, lease.keys
+            )
+            response += _encode_keys(sorted(lease.keys))
+        return response
+
+    def _may_list_at_once(self, lease: Lease) -> bool:
+        """Whether this leader's keys of a lease are up to date, and few enough for one step."""
+        return (
+            len(lease.keys) <= _LISTED_AT_ONCE
+            and sum(map(len, lease.keys)) <= _LISTED_AT_ONCE * ITEM_BYTES
+            and self._reads.is_between_writes
+            and self._local.renews_leases(self._now())
+        )
 
     async def _ask_time_to_live(self, call: Call, payload: bytes) -> None:
         response = await self._peers.retry_at_leader(TIME_TO_LIVE, payload)
@@ -165,11 +184,12 @@ class LeaseService:
         self._check_leads()
         if not request.keys:
             return self._time_to_live(request.ID)
-        keys: list[bytes] = []
+        keys: Iterable[list[bytes]] = ()
 
         def read() -> bytes:
+            nonlocal keys
             if lease := self._lessor.leases.get(request.ID):
-                keys.extend(lease.keys)
+                keys = lease.copied_portions(STEP)
             return self._time_to_live(request.ID)
 
         later = FutureResponder()
@@ -302,13 +322,18 @@ class LeaseService:
         )
 
 
-def _with_keys(fields: bytes, keys: list[bytes]) -> Work[bytes]:
-    """Append keys, in order, to the other fields of a LeaseTimeToLiveResponse."""
+def _with_keys(fields: bytes, keys: Iterable[list[bytes]]) -> Work[bytes]:
+    """Append portions of keys to the other fields of a LeaseTimeToLiveResponse."""
     pieces = [fields]
-    for some in in_order(keys, STEP):
-        pieces.append(rpc.LeaseTimeToLiveResponse(keys=some).SerializeToString())
+    for some in keys:
+        pieces.append(_encode_keys(some))
         yield
     return (yield from joined(pieces, Budget(STEP)))
+
+
+def _encode_keys(keys: list[bytes]) -> bytes:
+    """Encode keys as fields of a LeaseTimeToLiveResponse."""
+    return rpc.LeaseTimeToLiveResponse(keys=keys).SerializeToString()
 
 
 def _status(lease_id: int) -> bytes:

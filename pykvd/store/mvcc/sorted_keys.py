@@ -6,6 +6,9 @@ from itertools import pairwise
 
 from sortedcontainers import SortedList
 
+#: Rebuilding a sublist takes about as long as adding or removing one in so many of its keys singly.
+_SPLICED_SHARE = 32
+
 
 # The type check is off here because the library sortedcontainers has no type annotations.
 class SortedKeys(SortedList):  # type: ignore[misc]
@@ -39,6 +42,9 @@ class SortedKeys(SortedList):  # type: ignore[misc]
         lists = self._lists
         maxes = self._maxes
         start = 0
+        if keys and not lists:
+            self.add(keys[0])
+            start = 1
         while start < len(keys):
             position = min(bisect_left(maxes, keys[start]), len(lists) - 1)
             end = (
@@ -46,12 +52,12 @@ class SortedKeys(SortedList):  # type: ignore[misc]
                 if position == len(lists) - 1
                 else bisect_left(keys, maxes[position], start)
             )
-            if end - start == 1 or not lists:
-                self.add(keys[start])
-                start += 1
-                continue
-            joined = [*lists[position], *keys[start:end]]
-            self._replace(position, joined if keys[start] > maxes[position] else sorted(joined))
+            if _is_worth_splicing(end - start, lists[position]):
+                joined = [*lists[position], *keys[start:end]]
+                self._replace(position, joined if keys[start] > maxes[position] else sorted(joined))
+            else:
+                for key in keys[start:end]:
+                    self.add(key)
             start = end
 
     def remove_all(self, keys: Sequence[bytes]) -> None:
@@ -63,7 +69,7 @@ class SortedKeys(SortedList):  # type: ignore[misc]
             end = bisect_right(keys, sublist[-1], start)
             first = bisect_left(sublist, keys[start])
             last = first + end - start
-            if end - start > 1 and sublist[last - 1] == keys[end - 1]:
+            if _is_worth_splicing(end - start, sublist) and sublist[last - 1] == keys[end - 1]:
                 self._replace(position, sublist[:first] + sublist[last:])
             else:
                 for key in keys[start:end]:
@@ -97,3 +103,8 @@ class SortedKeys(SortedList):  # type: ignore[misc]
             # joins a short sublist with its neighbour.
             self.remove(keys[0])
             self.add(keys[0])
+
+
+def _is_worth_splicing(count: int, sublist: list[bytes]) -> bool:
+    """Whether rebuilding a sublist is faster than adding or removing `count` keys one by one."""
+    return count > 1 + len(sublist) // _SPLICED_SHARE

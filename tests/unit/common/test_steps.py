@@ -53,3 +53,19 @@ def test_sorted_key_list_matches_a_plain_set_after_random_bulk_adds_and_removes(
             later = sorted(each for each in model if each >= key)
             assert listed.between(key, None, 9) == later[:9]
             assert listed.between(key, b"040", 30) == [each for each in later if each < b"040"][:30]
+
+
+def test_adding_a_few_scattered_keys_does_not_compare_all_others():
+    class Key(bytes):
+        comparisons = 0
+
+        def __lt__(self, other):
+            Key.comparisons += 1
+            return super().__lt__(other)
+
+    listed = SortedKeys(Key(b"%05d" % number) for number in range(0, 6000, 2))
+    added = [b"%05d" % number for number in range(1, 6000, 600)]
+    Key.comparisons = 0
+    listed.add_all(added)
+    assert Key.comparisons < 50 * len(added)
+    assert list(listed) == sorted([*added, *(b"%05d" % number for number in range(0, 6000, 2))])

@@ -183,6 +183,9 @@ def test_the_keys_of_a_lease_are_listed_sorted_in_bounded_batches(count: int) ->
     found = list(lease.portions(100))
     assert [key for some in found for key in some] == sorted(keys[1::2])
     assert max(map(len, found)) == 100
+    copied = lease.copied_portions(100)
+    lessor.detach(1, keys[1])
+    assert list(copied) == found
 
 
 def test_a_late_applied_grant_of_the_previous_leader_gets_the_election_grace() -> None:

@@ -79,6 +79,11 @@ class LocalReads:
             self.read_later(responder, lambda: b"")
             await responder.wait()
 
+    @property
+    def is_between_writes(self) -> bool:
+        """Whether no entry is half applied."""
+        return not (self._store.suspended or self._committer.paused)
+
     def between_writes(self, responder: Responder, read: Read) -> bytes | None:
         """Run a read at a moment when no entry is half applied.
 
@@ -86,7 +91,7 @@ class LocalReads:
         times. While an entry is half applied it returns None, and `responder` gets the response
         after that entry.
         """
-        if not (self._store.suspended or self._committer.paused):
+        if self.is_between_writes:
             return read()
         if self._local.stopping:
             raise Failure.STOPPED.error()

@@ -231,8 +231,9 @@ async def test_the_small_range_fast_path_gives_up_on_a_range_of_many_keys_withou
     assert steps.count < 200
 
 
-async def test_lease_time_to_live_never_lists_keys_from_a_half_applied_write(member, work):
-    fill(member, 1500, 1)
+@pytest.mark.parametrize("count", [1100, 1500], ids=["few are left", "many are left"])
+async def test_lease_time_to_live_never_lists_keys_from_a_half_applied_write(member, work, count):
+    fill(member, count, 1)
     request = rpc.LeaseTimeToLiveRequest(ID=HELD, keys=True)
 
     async def keys():
@@ -250,7 +251,7 @@ async def test_lease_time_to_live_never_lists_keys_from_a_half_applied_write(mem
         assert [name.keys for name in pb.NamesResponse.FromString(tree).names] == [1]
         await deleting
 
-    assert await keys() == [b"a/%05d" % number for number in range(1500)]
+    assert await keys() == [b"a/%05d" % number for number in range(count)]
     await work.of(during_a_deletion())
 
 
