@@ -10,23 +10,23 @@ from benchmarks.workload import Workload
 from benchmarks.workloads.put import KEY_FORMAT, VALUE
 from pykvd.pb import auth_pb2, rpc_pb2
 
-_USER, _PASSWORD = "writer", "pw"
+USER, PASSWORD, ROLE = "writer", "pw", "writers"
 _GRANTS = 10
 _KEY_COUNT = 100_000
 
 
-async def enable_auth(port: int, writer: str = _USER) -> None:
+async def enable_auth(port: int, writer: str = USER) -> None:
     """Add root and a user, and turn auth on."""
     connection = await connect(port)
     try:
         for name in ("root", writer):
-            user = rpc_pb2.AuthUserAddRequest(name=name, password=_PASSWORD)
+            user = rpc_pb2.AuthUserAddRequest(name=name, password=PASSWORD)
             user.options.no_password = False  # etcd 3.4 needs the field
             await _ask(connection, port, "UserAdd", user)
-        await _ask(connection, port, "RoleAdd", rpc_pb2.AuthRoleAddRequest(name="writers"))
+        await _ask(connection, port, "RoleAdd", rpc_pb2.AuthRoleAddRequest(name=ROLE))
         for number in range(_GRANTS):
             await _ask(connection, port, "RoleGrantPermission", _grant(number))
-        for name, role in (("root", "root"), (writer, "writers")):
+        for name, role in (("root", "root"), (writer, ROLE)):
             request = rpc_pb2.AuthUserGrantRoleRequest(user=name, role=role)
             await _ask(connection, port, "UserGrantRole", request)
         await _ask(connection, port, "AuthEnable", rpc_pb2.AuthEnableRequest())
@@ -41,7 +41,7 @@ def _grant(number: int) -> rpc_pb2.AuthRoleGrantPermissionRequest:
     permission = auth_pb2.Permission(
         permType=auth_pb2.Permission.READWRITE, key=digits, range_end=after
     )
-    return rpc_pb2.AuthRoleGrantPermissionRequest(name="writers", perm=permission)
+    return rpc_pb2.AuthRoleGrantPermissionRequest(name=ROLE, perm=permission)
 
 
 async def _ask(connection: Connection, port: int, name: str, request: Message) -> bytes:
@@ -53,7 +53,7 @@ async def log_in(share: Share, *, tls: bool = False) -> str:
     """A token of the user, who may read and write the keys of `KEY_FORMAT`."""
     connection = await connect(share.port, tls=tls, certificate=share.certificate)
     try:
-        request = rpc_pb2.AuthenticateRequest(name=_USER, password=_PASSWORD)
+        request = rpc_pb2.AuthenticateRequest(name=USER, password=PASSWORD)
         reply = await _ask(connection, share.port, "Authenticate", request)
     finally:
         close_all([connection])

@@ -91,6 +91,14 @@ def test_the_steady_benchmark_reports_nonzero_figures_for_the_chosen_rows():
     assert "0" not in figures
 
 
+@pytest.mark.long
+def test_the_scale_benchmark_reports_a_nonzero_cpu_cost_for_each_row():
+    result = run("scale", "--servers=pykvd", "--rounds=1", "--count=20")
+    costs = re.findall(r"\| ([\d.,]+) \|", result.stdout)
+    assert (result.exit_code, len(costs)) == (0, 8), result.output
+    assert "0" not in costs
+
+
 def test_benchmarking_only_defrag_also_runs_the_compaction_that_it_depends_on():
     result = run("commands", "--servers=pykvd", "--rounds=1", "--keys=300", "--only=defrag")
     rows = re.findall(r"\| `(.*)` \|", result.stdout)
