@@ -119,10 +119,10 @@ class StorageOptions(Options):
     max_snapshots: Int = option(5, UINT, "Snapshot files kept; 0 keeps all.")
     max_wals: Int = option(5, UINT, "Log files kept; 0 keeps all.")
     backend_batch_interval: Seconds = option(
-        0.1,
+        0.0,
         DURATION,
-        "Maximum time before changes are committed to the database file.",
-        zero_is_default=True,
+        "Maximum time before changes are committed to the database file; 0 means 100ms, "
+        "or 1s while small writes keep coming.",
     )
     backend_batch_limit: Int = option(
         10_000,

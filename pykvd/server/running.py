@@ -61,6 +61,10 @@ if TYPE_CHECKING:
 MEMORY_SHARE = 4
 #: Seconds that a stopping member may spend on sending its watches a last progress notification.
 LAST_PROGRESS_S = 2.0
+#: Without --backend-batch-interval, the store is committed within so many seconds of a write.
+BATCH_INTERVAL_S = 0.1
+#: The same while small writes keep coming.
+MAX_BATCH_INTERVAL_S = 1.0
 #: The error of a removed member, in etcd's words.
 REMOVED = (
     "the member has been permanently removed from the cluster; "
@@ -486,7 +490,8 @@ def node_config(config: Config, names: Mapping[str, str]) -> NodeConfig:
         pre_vote=config.pre_vote,
         max_request_bytes=config.max_request_bytes,
         snapshot_count=config.snapshot_count,
-        batch_interval=config.backend_batch_interval,
+        batch_interval=config.backend_batch_interval or BATCH_INTERVAL_S,
+        max_batch_interval=config.backend_batch_interval or MAX_BATCH_INTERVAL_S,
         batch_limit=config.backend_batch_limit,
         snapshot_catchup=config.snapshot_catchup_entries,
         max_learners=config.max_learners,

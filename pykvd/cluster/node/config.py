@@ -21,6 +21,9 @@ class NodeConfig(NamedTuple):
     compaction_pause: float
     max_learners: int
     strict_reconfig: bool
+    #: While small writes keep coming, a commit of the store may wait this many seconds instead of
+    #: `batch_interval`.
+    max_batch_interval: float = 0.0
     #: Whether to keep the cluster's feature level from rising (--hold-level).
     hold_level: bool = False
     #: Member names by peer URL, so that log lines can name members that have not published theirs.

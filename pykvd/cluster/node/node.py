@@ -426,6 +426,7 @@ def _make_committer(config: NodeConfig, storage: Storage, driver: RaftDriver) ->
         storage.backend,
         storage.applied,
         interval=config.batch_interval,
+        max_interval=config.max_batch_interval,
         limit=config.batch_limit,
         snapshot_count=config.snapshot_count,
         advanced=advanced,

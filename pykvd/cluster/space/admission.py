@@ -34,6 +34,7 @@ from pykvd.common.logs.repeats import Repeats
 from pykvd.common.threads import off_loop
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
+from pykvd.store.datadir.committer import POSTPONED_BYTES_MAX
 from pykvd.store.mvcc.backend import spool
 from pykvd.store.mvcc.backend.backend import PAGE_FACTOR
 
@@ -149,6 +150,7 @@ class Space(PeriodicTask):
         #: members of the old cluster, which will never lift their alarms.
         self._alarmed_before = {member for member, _ in applier.alarms}
         peers.serve(DISARM, self._disarm)
+        committer.needs_size = self._needs_size
         self._note_use()
         _report(limit)
 
@@ -304,6 +306,12 @@ class Space(PeriodicTask):
     def is_short(self) -> bool:
         """Return whether this member's quota is nearly used up, or any member has NOSPACE."""
         return self._applier.space_exceeded or self._size >= SHORT * self._limit
+
+    def _needs_size(self) -> bool:
+        """Return whether space is short, or may be after a postponed commit of the store."""
+        is_disk_full = self._reserve is not None and self._reserve.is_disk_full
+        size = self._size + PAGE_FACTOR * POSTPONED_BYTES_MAX
+        return is_disk_full or self._applier.space_exceeded or size >= CROWDED * self._limit
 
     def _is_alarmed(self) -> bool:
         return (self._local.member_id, rpc.NOSPACE) in self._applier.alarms

@@ -34,7 +34,7 @@ def test_a_bool_takes_a_value_only_with_an_equals_sign() -> None:
         (["--snapshot-count=0"], "snapshot_count", 10_000),
         (["--grpc-keepalive-interval", "1h30m"], "grpc_keepalive_interval", 5400.0),
         (["--backend-batch-interval=5ms"], "backend_batch_interval", 0.005),
-        (["--backend-batch-interval=0"], "backend_batch_interval", 0.1),
+        (["--backend-batch-interval=0"], "backend_batch_interval", 0.0),
         (["--log-outputs=stdout,b,a"], "log_outputs", ("a", "b", "stdout")),
         (["--name", "n1"], "data_dir", "n1.etcd"),
         (["--listen-peer-urls", ""], "listen_peer_urls", Config().listen_peer_urls),

@@ -29,6 +29,8 @@ OTHER_DEFAULTS = {
     "discovery-fallback": "proxy",
     # etcd lets every web page call it.
     "cors": "",
+    # 0 means etcd's 100ms, or more while small writes keep coming.
+    "backend-batch-interval": "0s",
 }
 
 

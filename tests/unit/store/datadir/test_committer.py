@@ -1,4 +1,4 @@
-"""The log is released behind the store by the number of entries, and by their size."""
+"""When the store is committed, and when the log is released behind it."""
 
 import asyncio
 import threading
@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from pykvd.store.datadir.committer import RELEASE_BYTES, Committer
+from pykvd.store.datadir.committer import POSTPONED_BYTES_MAX, RELEASE_BYTES, Committer
 from pykvd.store.mvcc.backend.backend import QUEUED_BATCH_BYTES
 from tests.unit.store.mvcc.disk import Disk, put_alone, since
 
@@ -84,3 +84,68 @@ def test_writes_queued_behind_a_long_backend_job_are_committed_in_several_batche
         0,
         2,
     )
+
+
+def first_commit(
+    disk: Disk,
+    *,
+    writes: int = 100,
+    value_bytes: int = 1,
+    entry_bytes: int = 1,
+    max_interval: float = 50,
+    snapshot_count: int = 1000,
+    is_short: bool = False,
+    removes: bool = False,
+) -> int:
+    """The second in which a commit begins, with a write each second and an interval of 4.5 s."""
+    now = 0
+    disk.loop.time = lambda: now
+
+    async def apply() -> None:
+        nonlocal now
+        committer = Committer(
+            disk.backend,
+            (0, 0),
+            interval=4.5,
+            max_interval=max_interval,
+            limit=1000,
+            snapshot_count=snapshot_count,
+            advanced=lambda *_: None,
+        )
+        committer.needs_size = lambda: is_short
+        while now == 0 or disk.backend.pending_records:
+            if now < writes:
+                event = put_alone(disk.store, b"k", bytes(value_bytes))
+                committer.applied(now + 1, 1, entry_bytes)
+            if removes and now == 0:
+                disk.backend.remove([event.record_id])
+            now += 1
+            # A timer that is due runs after this task in the next loop iteration.
+            await asyncio.sleep(0)
+            await asyncio.sleep(0)
+
+    disk.run(apply())
+    return now
+
+
+@pytest.mark.parametrize(("writes", "second"), [(1, 5), (3, 7), (20, 24), (100, 50)])
+def test_a_commit_waits_while_small_writes_keep_coming_but_not_beyond_its_maximum(
+    disk: Disk, writes: int, second: int
+) -> None:
+    assert first_commit(disk, writes=writes) == second
+
+
+@pytest.mark.parametrize(
+    "reason",
+    [
+        {"max_interval": 4.5},
+        {"value_bytes": POSTPONED_BYTES_MAX // 4},
+        {"entry_bytes": POSTPONED_BYTES_MAX // 4},
+        {"snapshot_count": 3},
+        {"is_short": True},
+        {"removes": True},
+    ],
+    ids=lambda reason: next(iter(reason)),
+)
+def test_a_commit_that_is_needed_is_not_postponed(disk: Disk, reason: dict) -> None:
+    assert first_commit(disk, **reason) == 5
