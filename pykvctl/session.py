@@ -6,6 +6,7 @@ environment is read and only then its errors appear, as in etcdctl.
 
 import os
 import shlex
+import time
 from collections.abc import Iterable, Mapping
 from contextlib import ExitStack
 from functools import cached_property, partial
@@ -41,6 +42,9 @@ if TYPE_CHECKING:
     from pykvd.daemon.attachment import Attachment
 
 LOGGER = "etcd-client"
+#: Seconds for finding out why a call got no response. They are few, because the command has already
+#: waited as long as its user allows.
+DIAGNOSIS_S = 0.9
 
 
 class Session:
@@ -315,9 +319,10 @@ class Session:
         client, self._unanswered = self._unanswered, None
         if client is None:
             return None
+        deadline = time.monotonic() + DIAGNOSIS_S
         from pykvctl.connection.diagnosis import find_out  # noqa: PLC0415  # seldom used
 
-        return find_out(client)
+        return find_out(client, deadline)
 
     def _log_failure(
         self, endpoints: list[Endpoint], method: str, peer: str, error: RequestError

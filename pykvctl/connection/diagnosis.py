@@ -1,10 +1,13 @@
 """Finds out from the remaining members why a cluster does not respond."""
 
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
+from time import monotonic
 
-from pykvctl.connection.client import Client
+from pykvctl.connection.client import NANOSECOND, Client
 from pykvctl.connection.dialling import reason_of
 from pykvctl.connection.metrics import read_health
 from pykvctl.connection.remote import endpoints_of, remote_status
@@ -14,12 +17,8 @@ from pykvd.common.etcd.methods import MEMBER_LIST, STATUS
 from pykvd.common.gotext.quoting import visible
 from pykvd.pb import rpc_pb2 as rpc
 
-#: Timeout in seconds for probing a member; short, because the command has waited already.
-PROBE_S = 1.0
-#: Timeout in seconds for probing a member through a peer, which itself waits 2 s for members that
-#: do not respond.
-RELAYED_S = 3.0
-PARALLEL = 16
+PARALLEL = 64
+TIMED_OUT = "timed out"
 
 
 @dataclass(frozen=True)
@@ -41,50 +40,65 @@ class Leaderless:
         return visible(next(filter(None, names), f"{source:x}"))
 
 
-def find_out(client: Client) -> Leaderless | None:
-    """Ask all members, and describe the cluster if it has no leader; None if none responds."""
+def find_out(client: Client, deadline: float) -> Leaderless | None:
+    """Ask all members, and describe the cluster if it has no leader; None if none responds.
+
+    All requests share the `deadline`, on the monotonic clock.
+    """
     with ThreadPoolExecutor(PARALLEL) as pool:
-        clients = [client.only(endpoint) for endpoint in client.endpoints]
-        told = zip(clients, pool.map(_list, clients), strict=True)
-        source, known = next((each for each in told if each[1]), (client, None))
-        if known is None:
-            return _from_health(client)
-        members = sorted(known.members, key=lambda member: member.name)
-        responses = list(pool.map(lambda member: _probe(source, known, member), members))
-    if any(response.leader for response in responses if isinstance(response, rpc.StatusResponse)):
-        return None
+        lists = {
+            pool.submit(_list, one, deadline): one for one in map(client.only, client.endpoints)
+        }
+        # A member list may need a login, which needs a leader; /health needs neither.
+        pages = pool.map(
+            lambda each: read_health(each, client.flags, _left(deadline)), client.endpoints
+        )
+        for listing in as_completed(lists):
+            if (known := listing.result()) is not None:
+                members = sorted(known.members, key=lambda member: member.name)
+                probe = partial(_probe, lists[listing], known, deadline)
+                return _from_members(lists[listing], known, list(pool.map(probe, members)))
+        return _from_health(client, pages)
+
+
+def _left(deadline: float) -> float:
+    return max(deadline - monotonic(), NANOSECOND)
+
+
+def _from_members(
+    source: Client, known: rpc.MemberListResponse, responses: list[rpc.StatusResponse | str]
+) -> Leaderless | None:
+    """Describe a leaderless cluster from the outcome of `_probe` for each member."""
     silent = [response for response in responses if isinstance(response, str)]
-    count = len(responses) - len(silent)
-    verb = "answers" if count == 1 else "answer"
-    text = f"no leader: {count} of {len(responses)} members {verb}"
+    statuses = [response for response in responses if not isinstance(response, str)]
+    # If no member has responded in time, the link may only be slow.
+    is_slow = not statuses and any(each.endswith(TIMED_OUT) for each in silent)
+    if is_slow or any(status.leader for status in statuses):
+        return None
+    verb = "answers" if len(statuses) == 1 else "answer"
+    text = f"no leader: {len(statuses)} of {len(responses)} members {verb}"
     return Leaderless(source, known, "; ".join([text, *silent]))
 
 
-def _from_health(client: Client) -> Leaderless | None:
-    """Describe a leaderless cluster from the endpoints' /health pages, which need no login."""
-    with ThreadPoolExecutor(PARALLEL) as pool:
-        responses = pool.map(
-            lambda each: read_health(each, client.flags, PROBE_S), client.endpoints
-        )
-    for response in responses:
-        if response.get("reason") == "RAFT NO LEADER":
-            return Leaderless(
-                client,
-                rpc.MemberListResponse(),
-                visible(str(response.get("detail") or "no leader")),
-            )
+def _from_health(client: Client, pages: Iterable[dict[str, object]]) -> Leaderless | None:
+    """Describe a leaderless cluster from the endpoints' /health pages."""
+    for page in pages:
+        if page.get("reason") == "RAFT NO LEADER":
+            text = visible(str(page.get("detail") or "no leader"))
+            return Leaderless(client, rpc.MemberListResponse(), text)
     return None
 
 
-def _list(client: Client) -> rpc.MemberListResponse | None:
+def _list(client: Client, deadline: float) -> rpc.MemberListResponse | None:
     """Return one member's own member list, which needs no majority; None on failure."""
+    request = rpc.MemberListRequest(linearizable=False)
     with suppress(RequestError):
-        return client.ask_once(MEMBER_LIST, rpc.MemberListRequest(linearizable=False), PROBE_S)
+        return client.ask_once(MEMBER_LIST, request, _left(deadline))
     return None
 
 
 def _probe(
-    client: Client, listed: rpc.MemberListResponse, member: rpc.Member
+    client: Client, listed: rpc.MemberListResponse, deadline: float, member: rpc.Member
 ) -> rpc.StatusResponse | str:
     """Return a member's status, or a text that says why the member does not respond."""
     name = visible(member.name or f"{member.ID:x}")
@@ -94,14 +108,14 @@ def _probe(
     for endpoint in endpoints_of(client, listed, member):
         try:
             if endpoint.remote:
-                return remote_status(client, endpoint, RELAYED_S)
-            return client.only(endpoint).ask_once(STATUS, rpc.StatusRequest(), PROBE_S)
+                return remote_status(client, endpoint, _left(deadline))
+            return client.only(endpoint).ask_once(STATUS, rpc.StatusRequest(), _left(deadline))
         except RequestError as error:
             if not error.is_a(Unavailable):
                 # The member has refused the request, so it is up: count it as responding.
                 return rpc.StatusResponse()
             reason = reason_of(error.details).rpartition("connect: ")[2]
             if error.is_a(DeadlineExceeded):
-                reason = f"silent for {PROBE_S:g}s"
+                reason = TIMED_OUT
             reasons.append(f"no answer from {name} ({visible(endpoint.text)}): {visible(reason)}")
     return "; ".join(reasons)

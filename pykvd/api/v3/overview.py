@@ -91,20 +91,23 @@ class OverviewService:
     def members(self, call: Call, _payload: bytes) -> None:
         """Collect and return the status of each member."""
         self._access.require_user(call, "members")
+        timeout = MEMBER_TIMEOUT_S
+        if call.deadline is not None:
+            # A silent member must not keep the status of the others from a caller with little time.
+            timeout = min(timeout, (call.deadline - asyncio.get_running_loop().time()) / 2)
 
         async def work() -> None:
-            found = await asyncio.gather(
-                *map(self._fetch_status, self._local.membership.in_order())
-            )
+            members = self._local.membership.in_order()
+            found = await asyncio.gather(*(self._fetch_status(each, timeout) for each in members))
             response = pb.MembersResponse(members=found)
             call.reply(self._applier.present_header() + response.SerializeToString())
 
         self._tasks.run_while_wanted(call, work())
 
-    async def _fetch_status(self, member: Member) -> pb.MemberStatus:
+    async def _fetch_status(self, member: Member, seconds: float) -> pb.MemberStatus:
         found = pb.MemberStatus()
         try:
-            found.ParseFromString(await self._peers.call(member.id, STATUS, b"", MEMBER_TIMEOUT_S))
+            found.ParseFromString(await self._peers.call(member.id, STATUS, b"", seconds))
         except RpcError as error:
             found.error = self._peers.failure(member.id) or error.message
         found.member.CopyFrom(message_of(member))

@@ -5,11 +5,15 @@ from collections.abc import Iterator
 
 import pytest
 
+from pykvd.common.etcd.methods import OVERVIEW_MEMBERS
+from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from tests.harness import wait_until
+from tests.harness.methods import Method
 from tests.integration.cluster.cluster import Member, clustered
 from tests.integration.pykvctl.runner import run_cli
 
+MEMBERS = Method(OVERVIEW_MEMBERS, pb.MembersRequest, pb.MembersResponse)
 LATE = "Error: context deadline exceeded"
 ALONE = "What follows comes from n1 alone and may be old."
 
@@ -97,3 +101,13 @@ def test_top_without_a_quorum_shows_the_surviving_member_and_the_dead_members(
     out, err, _ = lines(member, "top --interval=10ms")
     assert err[1] == reason
     assert sum("refused" in line for line in out) == 2
+
+
+def test_a_frozen_member_does_not_hide_the_others_from_a_caller_with_little_time() -> None:
+    with clustered(["n1", "n2"]) as cluster:
+        cluster.start()
+        cluster.leader()
+        cluster["n2"].pause()
+        found = cluster["n1"].call(MEMBERS, pb.MembersRequest(), timeout=2).members
+        cluster["n2"].resume()
+    assert {each.member.name: bool(each.error) for each in found} == {"n1": False, "n2": True}
