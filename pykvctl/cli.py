@@ -34,6 +34,8 @@ def main() -> NoReturn:
         from pykvctl.errors import needs_package  # noqa: PLC0415
 
         sys.exit(f"Error: {needs_package(error)}")
+    except MemoryError:
+        sys.exit("Error: out of memory")
     from pykvctl.terminal.interrupts import end_after_signals  # noqa: PLC0415
     from pykvctl.terminal.streams import NO_READER, standard_streams  # noqa: PLC0415
 

@@ -32,6 +32,9 @@ def run(words: Sequence[str], streams: Streams, environ: Mapping[str, str]) -> i
     except ImportError as error:
         streams.error_line(f"Error: {needs_package(error)}")
         return ExitCode.ERROR
+    except MemoryError:
+        streams.error_line("Error: out of memory")
+        return ExitCode.ERROR
     except OSError as error:
         streams.error_line(f"Error: {(error.strerror or str(error)).lower()}")
         return ExitCode.ERROR

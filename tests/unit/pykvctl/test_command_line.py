@@ -7,6 +7,7 @@ from pykvctl.commands.retired import Retired
 from pykvctl.options.command import Command, Group
 from pykvd.common.flags.commands import FlagError
 from pykvd.common.flags.values import BOOL, INT, LIST, STRING, Option
+from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.transcript import without_hint
 from tests.unit.pykvctl.invoking import cli
 
@@ -232,3 +233,11 @@ def test_an_unreachable_server_gives_one_log_line_and_one_error() -> None:
     log, error = err.splitlines()
     assert "dial tcp 127.0.0.1:1: connect: connection refused" in log
     assert (out, error, status) == ("", "Error: context deadline exceeded", 1)
+
+
+def test_a_lack_of_memory_while_a_command_is_loaded_gives_no_traceback(monkeypatch) -> None:
+    def refuse(*_: object) -> None:
+        raise MemoryError
+
+    monkeypatch.setattr("pykvctl.dispatch.ROOT.read", refuse)
+    assert run_cli(["snapshot", "save", "file"], {}) == (b"", b"Error: out of memory\n", 1)

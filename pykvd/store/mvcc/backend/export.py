@@ -252,7 +252,8 @@ class Export:
         if isinstance(error, EvictedError):
             return ExportInTheWayError(f"the receiver is too slow: {error}")
         if error is not None and not isinstance(error, StoreDamagedError):
-            return ExportEndedError(f"the store in {self.path} cannot be copied: {error}")
+            reason = "out of memory" if isinstance(error, MemoryError) else error
+            return ExportEndedError(f"the store in {self.path} cannot be copied: {reason}")
         self._damage = _MISCOUNTED if error is None else error.reason
         self._contents.damaged(self._damage)
         return corrupt(self.path, self._damage)

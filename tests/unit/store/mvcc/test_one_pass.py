@@ -109,6 +109,18 @@ def test_exporting_a_store_with_a_corrupt_meta_page_fails(tmp_path: Path, at: in
             store.export()
 
 
+def test_an_export_that_runs_out_of_memory_says_so(tmp_path: Path, monkeypatch) -> None:
+    def refuse(*_: object) -> bytes:
+        raise MemoryError
+
+    with closing(filled(tmp_path / "store", 50)) as store, closing(store.export()) as export:
+        store.contents.on_damage = pytest.fail
+        source = export.open()
+        monkeypatch.setattr(os, "pread", refuse)
+        with pytest.raises(ExportEndedError, match=r"cannot be copied: out of memory$"):
+            source.read()
+
+
 def test_closing_an_export_during_a_read_is_not_reported_as_store_damage(
     tmp_path: Path, monkeypatch
 ) -> None:
