@@ -24,6 +24,7 @@ from pykvd.common.etcd import methods
 from pykvd.common.etcd.queue_keys import CLAIMS, DELAYS, FAILED
 from pykvd.common.files import durable, owners
 from pykvd.common.files.oserrors import opening
+from pykvd.common.files.text import as_utf8
 from pykvd.common.flags.values import BOOL, STRING
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.platforms import open_descriptor, require_unix
@@ -230,6 +231,12 @@ def _password(file: Path) -> str:
         raise CommandError(opening(error)) from None
     if not password:
         raise CommandError(f"{file} is empty: delete it, or write a password into it")
+    # A user would not type these characters, and could then not log in.
+    if password != password.strip() or not password.isprintable():
+        raise CommandError(
+            f"{file} must have only the password: one line of visible characters in UTF-8, "
+            "without blanks at its ends"
+        )
     return password
 
 
@@ -271,7 +278,9 @@ def _login(session: Session, name: str, password_file: Path | None) -> list[str]
     values = {"ENDPOINTS": endpoints, "CACERT": flags.cacert and os.path.abspath(flags.cacert)}
     lines = [f"export ETCDCTL_{key}={shlex.quote(each)}" for key, each in values.items() if each]
     lines.append(f"export ETCDCTL_USER={name}")
-    if password_file:
+    if password_file and _has_windows_marks(password_file):
+        lines.append(f"# Put the password from {quote(str(password_file))} in ETCDCTL_PASSWORD.")
+    elif password_file:
         lines.append(f'export ETCDCTL_PASSWORD="$(cat {shlex.quote(str(password_file))})"')
     else:
         lines.append("# The user existed, and keeps its password: put that in ETCDCTL_PASSWORD.")
@@ -279,6 +288,15 @@ def _login(session: Session, name: str, password_file: Path | None) -> list[str]
         lines.append("# It also needs a certificate, in ETCDCTL_CERT and ETCDCTL_KEY.")
     login = f"{percent_encode(name, safe='')}:$ETCDCTL_PASSWORD@"
     return lines + _url_line(endpoints.split(","), {"ca": values["CACERT"]}, login)
+
+
+def _has_windows_marks(file: Path) -> bool:
+    """Whether a file has a byte order mark or CR, which `cat` would add to the password."""
+    try:
+        data = file.read_bytes()
+    except OSError:
+        return False
+    return b"\r" in data or as_utf8(data) != data
 
 
 def _url_line(endpoints: list[str], parameters: dict[str, str], login: str = "") -> list[str]:

@@ -9,7 +9,7 @@ from pykvctl.session import Session
 from pykvctl.tasks.txntext import parse_compare, parse_operation
 from pykvctl.terminal.hints import hint
 from pykvctl.terminal.platforms import available
-from pykvctl.terminal.prompt import user_text
+from pykvctl.terminal.prompt import input_text
 from pykvd.common.etcd.methods import TXN
 from pykvd.common.flags.values import BOOL
 from pykvd.common.gotext.quoting import quote
@@ -61,7 +61,7 @@ def _read_part(
         session.streams.line(prompt)
     found: list[T] = []
     while line := session.streams.stdin.readline():
-        text = user_text(line, "standard input").strip()
+        text = input_text(line).strip()
         if not text:
             return found, False
         found.append(parse(text))

@@ -20,7 +20,7 @@ from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint_at_prefix
 from pykvctl.terminal.programs import run_program
-from pykvctl.terminal.prompt import user_text
+from pykvctl.terminal.prompt import input_text
 from pykvctl.terminal.words import split_words
 from pykvd.common.flags.commands import FlagError
 from pykvd.common.flags.values import BOOL, INT
@@ -169,7 +169,7 @@ def _interactive(session: Session) -> NoReturn:
         item = inbox.get()
         if isinstance(item, Exception):
             raise item
-        line = user_text(item, "standard input").removesuffix("\n")
+        line = input_text(item).removesuffix("\n")
         _serve_line(session, client, line, inbox)
 
 

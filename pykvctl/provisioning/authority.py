@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from pykvctl.errors import CommandError
+from pykvd.common.files.text import as_utf8
 from pykvd.net.tls.issuing import certificate_pem, draft, key_pem, new_key
 
 CA_LIFE = timedelta(days=3650)
@@ -53,7 +54,7 @@ class Authority(NamedTuple):
         Raises CommandError, OSError.
         """
         known = read_certificates(certificates)
-        stored = key.read_bytes()
+        stored = as_utf8(key.read_bytes())
         passphrase = ask(f"Passphrase of {key}: ") if b"ENCRYPTED" in stored else None
         try:
             private = load_pem_private_key(stored, passphrase.encode() if passphrase else None)
@@ -126,7 +127,7 @@ def shown(moment: datetime) -> str:
 def read_certificates(path: Path) -> list[x509.Certificate]:
     """The certificates in a file, one at least. Raises CommandError, OSError."""
     try:
-        return x509.load_pem_x509_certificates(path.read_bytes())
+        return x509.load_pem_x509_certificates(as_utf8(path.read_bytes()))
     except ValueError:
         raise CommandError(f"{path} has no certificate in PEM") from None
 

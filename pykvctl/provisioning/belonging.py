@@ -1,6 +1,5 @@
 """Tells a folder's own hosts from those of other clusters, and from second names of its hosts."""
 
-import os
 import re
 from contextlib import suppress
 
@@ -8,7 +7,7 @@ from pykvctl.errors import CommandError
 from pykvctl.provisioning import disk
 from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.remote import HostState, Remote
-from pykvctl.provisioning.settings import backup_keys
+from pykvctl.provisioning.settings import backup_keys, file_text
 
 
 def has_proof(folder: ClusterFolder, state: HostState) -> bool:
@@ -19,8 +18,8 @@ def has_proof(folder: ClusterFolder, state: HostState) -> bool:
     if set(state.history) & set(folder.history):
         return True
     return all(
-        set(parse(os.fsdecode(state.files.get(name, b""))))
-        & set(parse(os.fsdecode(disk.content(folder.admin / name))))
+        set(parse(file_text(state.files.get(name, b""))))
+        & set(parse(file_text(disk.content(folder.admin / name))))
         for name, parse in (("ca.crt", _certificates), ("backup.key", backup_keys))
     )
 

@@ -37,6 +37,7 @@ from pykvctl.provisioning.hosts import DIRECTORY, MEMBER, REQUIRE_AUTH, own_sett
 from pykvctl.provisioning.settings import Settings
 from pykvctl.terminal.streams import encode
 from pykvd.common.files import durable, owners
+from pykvd.common.files.text import as_utf8
 from pykvd.net.tls.issuing import certificate_pem
 
 #: Further names in each member's certificate, so that clients on the same machine accept it.
@@ -157,7 +158,7 @@ class ClusterFolder:
 
         `admin` has ca.crt, backup.key and history. Without `shared` the files are those of 0.4.0.
         """
-        bundle = admin["ca.crt"]
+        bundle = as_utf8(admin["ca.crt"])
         known = self.hosts
         has_new_ca = not (
             (self.admin / "ca.key").exists()

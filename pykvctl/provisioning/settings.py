@@ -11,6 +11,7 @@ from difflib import get_close_matches
 from pykvctl.errors import CommandError
 from pykvctl.terminal import streams
 from pykvctl.terminal.prompt import user_text
+from pykvd.common.files.text import as_utf8
 from pykvd.config.catalog import FLAGS
 from pykvd.config.options import variable_of
 
@@ -22,6 +23,7 @@ FILES = ("pykvd.service", "backup.key")
 #: Settings whose change needs no restart, because a running member already knows its peers.
 WITHOUT_RESTART = frozenset({"ETCD_JOIN", "ETCD_BOOTSTRAP_EXPECT"})
 
+_KEY_BYTES = 32
 _BEGIN = "# BEGIN of a copy of shared.conf: edit that file.\n"
 _END = "# END of the copy ({}). This host's own lines follow, and override it.\n"
 _COPY = re.compile(r"# BEGIN of a copy.*?\n(.*?)# END of the copy \((\w+)\).*?\n", re.DOTALL)
@@ -106,7 +108,13 @@ def _lines(text: str, source: object) -> Iterator[tuple[str, str, str]]:
 def of_files(files: Mapping[str, bytes], source: object) -> Settings:
     """Return a member's settings, which are its variables and the contents of `FILES`."""
     variables = parse(streams.decode(files.get("pykvd.conf", b"")), f"{source}/pykvd.conf")
-    return variables | {name: streams.decode(files[name]) for name in FILES if name in files}
+    return variables | {name: file_text(files[name]) for name in FILES if name in files}
+
+
+def file_text(data: bytes) -> str:
+    """The text of a host's file, such as backup.key, however an editor has encoded it."""
+    # A backup key may also be its bare bytes, which can begin like a byte order mark.
+    return streams.decode(data if len(data) == _KEY_BYTES else as_utf8(data))
 
 
 def differing(one: Settings, other: Settings) -> set[str]:
@@ -212,7 +220,7 @@ def fault(name: str, value: str) -> str:
 
 def backup_keys(text: str) -> list[str]:
     """The keys in the text of a backup.key, without comments; the first one encrypts."""
-    return re.sub("#.*|\ufeff", "", text).split()
+    return re.sub("#.*", "", text).split()
 
 
 def drops_backup_key(old: Settings, new: Settings) -> bool:

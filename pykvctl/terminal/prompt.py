@@ -1,5 +1,6 @@
 """Reads lines and passwords from standard input."""
 
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 
@@ -9,18 +10,27 @@ from pykvctl.terminal.platforms import wait_for_line, without_echo
 from pykvctl.terminal.streams import Streams, encode
 from pykvd.common.files.text import text_of
 
+_NOT_UTF8 = "is not UTF-8: save it as UTF-8"
+
 
 def user_text(data: bytes, source: object) -> str:
-    """The text of a file or line that a person has saved; `source` names it in an error."""
+    """The text of a file that a person has saved; `source` names it in an error."""
     try:
         return text_of(data)
     except UnicodeDecodeError:
-        raise CommandError(f"{source} is not UTF-8: save it as UTF-8") from None
+        raise CommandError(f"{source} {_NOT_UTF8}") from None
+
+
+def input_text(line: bytes) -> str:
+    """The text of one line of standard input, which cannot be cut into lines if it is UTF-16."""
+    if line.startswith((BOM_UTF16_BE, BOM_UTF16_LE)):
+        raise CommandError(f"standard input {_NOT_UTF8}")
+    return text_of(line)
 
 
 def read_line(streams: Streams) -> str:
     """The next line of standard input with all its blanks."""
-    return user_text(streams.stdin.readline(), "standard input").rstrip("\r\n")
+    return input_text(streams.stdin.readline()).rstrip("\r\n")
 
 
 def can_ask(streams: Streams) -> bool:

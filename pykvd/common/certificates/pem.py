@@ -3,11 +3,14 @@
 import os
 import ssl
 import stat
+from collections.abc import Iterator
+from contextlib import contextmanager
 from errno import EFBIG
 from functools import cache
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
+from pykvd.common.files.text import as_utf8
 from pykvd.common.seccomp import memory_file
 
 #: The size limit of a PEM file; it is above the size of public CAs' revocation lists.
@@ -33,8 +36,8 @@ class NoBlockError(PemError):
 
 
 def read_file(path: str | Path) -> bytes:
-    """Return the content of a file; a pipe can be read repeatedly too. Raises OSError."""
-    return _read(_rereadable(path))
+    """Return a file's content in UTF-8; a pipe can be read repeatedly too. Raises OSError."""
+    return as_utf8(_read(_rereadable(path)))
 
 
 def stamp(path: str | Path | None) -> tuple[int, ...]:
@@ -52,7 +55,8 @@ def load_ca(context: ssl.SSLContext, path: str | Path) -> None:
     try:
         # OpenSSL accepts a TRUSTED CERTIFICATE block only from a file, not from `cadata`.
         if b"TRUSTED CERTIFICATE" in data:
-            context.load_verify_locations(_rereadable(path))
+            with _for_openssl("ca", path) as file:
+                context.load_verify_locations(file)
         else:
             context.load_verify_locations(cadata=data.decode("ascii", "ignore"))
     except (ssl.SSLError, ValueError) as error:
@@ -72,7 +76,8 @@ def load_key_pair(
     try:
         # Always pass a password, even an empty one, so that OpenSSL does not prompt on the
         # terminal.
-        context.load_cert_chain(_rereadable(cert), _rereadable(key), password or "")
+        with _for_openssl("cert", cert) as cert_file, _for_openssl("key", key) as key_file:
+            context.load_cert_chain(cert_file, key_file, password or "")
     except OSError as error:
         reason = str(getattr(error, "reason", ""))
         if reason == "KEY_VALUES_MISMATCH":
@@ -112,6 +117,20 @@ def _read(path: str | Path) -> bytes:
     raise OSError(EFBIG, os.strerror(EFBIG), path)
 
 
+@contextmanager
+def _for_openssl(role: str, path: str | Path) -> Iterator[str | Path]:
+    """Yield a path from which OpenSSL can read a PEM file: for UTF-16, that of a copy in UTF-8."""
+    if b"-----BEGIN" in _read(_rereadable(path)):
+        yield _rereadable(path)
+        return
+    if not os.path.isdir("/dev/fd"):
+        raise PemError(role, path, "it is UTF-16: save it as UTF-8")
+    with _unnamed_file() as copy:
+        copy.write(read_file(path))
+        copy.seek(0)
+        yield f"/dev/fd/{copy.fileno()}"
+
+
 def _rereadable(path: str | Path) -> str | Path:
     """Return the path itself, or for a pipe the path of a copy that can be read again.
 
@@ -128,16 +147,17 @@ def _rereadable(path: str | Path) -> str | Path:
 
 @cache
 def _copy_of_pipe(path: str, _inode: int) -> int:
-    """Copy a pipe to an unnamed file, in memory if possible, and return its descriptor.
+    """Copy a pipe to a file that is kept until the process ends, and return its descriptor."""
+    with _unnamed_file() as file:
+        file.write(_read(path))
+        return os.dup(file.fileno())
 
-    The file is kept until the process ends.
-    """
+
+def _unnamed_file() -> BinaryIO:
+    """Open an empty file without a name, in memory if possible."""
     from tempfile import TemporaryFile  # noqa: PLC0415 - seldom used
 
     try:
-        file = memory_file("pem")
+        return memory_file("pem")
     except OSError:
-        file = TemporaryFile("wb")  # noqa: SIM115 - closed below
-    with file:
-        file.write(_read(path))
-        return os.dup(file.fileno())
+        return TemporaryFile("wb")

@@ -18,3 +18,14 @@ def decode_text(chunks: Iterable[bytes]) -> Iterator[str]:
 def text_of(data: bytes) -> str:
     """Decode a whole file with `decode_text`."""
     return "".join(decode_text([data]))
+
+
+def as_utf8(data: bytes) -> bytes:
+    """Convert a file to UTF-8 without a byte order mark, for a parser that takes bytes.
+
+    What is not text, such as a certificate in DER, stays as it is.
+    """
+    try:
+        return text_of(data).encode("utf-8", "surrogateescape")
+    except UnicodeDecodeError:
+        return data

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from pykvd.common.files.oserrors import reason
+from pykvd.common.files.text import as_utf8
 from pykvd.common.gotext.durations import SECOND, parse_duration
 from pykvd.store.archive import ArchiveError, DeniedError, FullError, MissingError, StoreError
 from pykvd.store.archive.credentials import hide_credentials
@@ -324,7 +325,7 @@ def _duration(option: object) -> timedelta:
 
 def _read_bundle(path: str) -> bytes:
     try:
-        bundle = Path(path).read_bytes()
+        bundle = as_utf8(Path(path).read_bytes())
     except OSError as error:
         raise ArchiveError(
             f"read AWS_CA_BUNDLE {hide_credentials(path)}: {reason(error)}"

@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from jwt.warnings import InsecureKeyLengthWarning
 
 from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.files.text import as_utf8
 from pykvd.common.logs import get_logger
 from pykvd.store.auth.identity import Identity
 
@@ -195,9 +196,9 @@ def _pair(method: str, private_pem: bytes, public_pem: bytes) -> tuple[Any, Any]
     public: Any = None
     try:
         if private_pem:
-            private = serialization.load_pem_private_key(private_pem, None)
+            private = serialization.load_pem_private_key(as_utf8(private_pem), None)
         if public_pem:
-            public = _load_public(public_pem)
+            public = _load_public(as_utf8(public_pem))
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         raise UnusableKeyError(f"auth: unusable key for {method}: {error}") from None
     if private is None and public is None:

@@ -24,10 +24,7 @@ def call(server, *words, stdin=b""):
     return run(words, streams, {"ETCDCTL_ENDPOINTS": server.endpoint}), errors.getvalue().decode()
 
 
-def test_txn_reads_a_file_with_a_byte_order_mark_and_names_utf_16_as_the_fault(server):
-    refusal = "Error: standard input is not UTF-8: save it as UTF-8\n"
-    assert call(server, "txn", stdin=TXN.encode("utf-16")) == (1, refusal)
-    assert server.client().get("k") is None
+def test_txn_reads_a_file_with_a_byte_order_mark(server):
     assert call(server, "txn", stdin=TXN.encode("utf-8-sig")) == (0, "")
     assert server.client().get_text("k") == "café"
 
@@ -48,3 +45,51 @@ def test_a_password_from_a_file_with_a_byte_order_mark_is_stored_without_it(serv
     assert call(server, "user", "add", "root", "--interactive=false", stdin=saved)[0] == 0
     assert call(server, "auth", "enable")[0] == 0
     assert call(server, "--user=root:secret", "get", "k") == (0, "")
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        b"secret \n",
+        b"\nsecret\n",
+        b"secret\n# of root\n",
+        b"secret\r\n\x1a",
+        "sécret\n".encode("latin-1"),
+        "secret\r\n".encode("utf-16-le"),
+    ],
+)
+def test_a_password_file_with_what_its_user_would_not_type_leaves_auth_off(
+    server, tmp_path, monkeypatch, saved
+):
+    monkeypatch.chdir(tmp_path)
+    file = tmp_path / "root.password"
+    file.write_bytes(saved)
+    status, errors = call(server, "auth", "init")
+    assert (status, errors.startswith("Error: root.password ")) == (1, True)
+    assert "cret" not in errors
+    assert call(server, "get", "k") == (0, "")
+    file.write_bytes("two wörds\n\n".encode())
+    assert call(server, "auth", "init")[0] == 0
+    assert call(server, "--user=root:two wörds", "get", "k") == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("saved", "is_plain"), [(b"pw\n", True), (b"pw\r\n", False), (b"\xef\xbb\xbfpw", False)]
+)
+def test_auth_app_advises_cat_only_if_that_gives_the_password(
+    server, tmp_path, monkeypatch, saved, is_plain
+):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "shop.password").write_bytes(saved)
+    output = BytesIO()
+    streams = Streams(BytesIO(), output, BytesIO())
+    assert run(["auth", "app", "shop", "s/"], streams, {"ETCDCTL_ENDPOINTS": server.endpoint}) == 0
+    assert (b"$(cat " in output.getvalue()) == is_plain
+    assert b"shop.password" in output.getvalue()
+
+
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
+def test_txn_names_utf_16_of_either_byte_order_as_the_fault(server, encoding):
+    refusal = "Error: standard input is not UTF-8: save it as UTF-8\n"
+    assert call(server, "txn", stdin=f"\ufeff{TXN}".encode(encoding)) == (1, refusal)
+    assert server.client().get("k") is None

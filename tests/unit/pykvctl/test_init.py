@@ -198,6 +198,15 @@ def test_init_with_an_intermediate_ca_omits_its_issuer_and_keeps_its_key_encrypt
     assert member.not_valid_after_utc == ca.not_valid_after_utc
 
 
+def test_init_reads_a_ca_that_powershell_has_saved_as_utf_16() -> None:
+    flags = existing("own")
+    own = Path("own.pem").read_bytes()
+    for file in (Path("own.pem"), Path("own.key")):
+        file.write_text(file.read_text(), "utf-16")
+    init("a", *flags)
+    assert (HOME / "hosts/a/ca.crt").read_bytes() == own
+
+
 def test_init_refuses_a_supplied_ca_with_a_wrong_key_weak_key_or_wrong_usage() -> None:
     certificate, key = existing("ca")
     assert "not the key of a certificate" in refusal("a", certificate, existing("other")[1])

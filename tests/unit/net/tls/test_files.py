@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 
 from pykvd.net.tls import TlsClient, TlsError, TlsServer, TlsSettings
 from pykvd.net.tls.context import OPENSSL, TLS13, openssl_names
+from pykvd.net.tls.loaded import read_certificates
 from pykvd.net.tls.reloading import Reloaded, read_bytes
 from pykvd.net.tls.revocation import RevocationList, read_revoked, serial_number
 from tests.harness.certificates import CertificateAuthority, Pair, to_der
@@ -238,3 +239,12 @@ def test_a_pem_file_with_a_truncated_second_crl_is_refused(ca: CertificateAuthor
     whole = ca.revoke(5).read_bytes()
     with pytest.raises(TlsError, match="malformed crl"):
         read_revoked(whole + ca.revoke(6).read_bytes()[kept])
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_pem_files_are_read_as_editors_on_windows_save_them(ca, pair, tmp_path, encoding) -> None:
+    cert, key, trusted = (tmp_path / name for name in ("cert", "key", "ca"))
+    for source, copy in ((pair.cert, cert), (pair.key, key), (ca.file, trusted)):
+        copy.write_text(source.read_text(), encoding, newline="\r\n")
+    serve(cert, key, trusted_ca_file=str(trusted), client_cert_auth=True)
+    assert read_certificates(str(trusted)) == read_certificates(str(ca.file)) != ()

@@ -183,6 +183,15 @@ def test_hosts_apply_refuses_to_drop_the_active_backup_encryption_key_without_ov
         three.apply(overwrite=overwrite)
 
 
+def test_a_backup_key_that_is_saved_again_as_utf_16_is_still_the_same_key(three):
+    three.apply("ETCD_BACKUP_TO=/mnt/b")
+    file = three.folder.admin / "backup.key"
+    text = file.read_text()
+    file.write_text(text, "utf-16")
+    three.apply()
+    assert three.folder.settings("a")["backup.key"] == text
+
+
 def test_a_restore_killed_at_any_step_can_be_aborted_back_to_the_old_data(home):
     for model in killed_at_each_step(home, restore_latest):
         if model.folder.restoring.exists():

@@ -193,3 +193,12 @@ def _same(one: str, other: str) -> bool:
         return [base64.urlsafe_b64decode(part + "==") for part in token.split(".")]
 
     return parts(one) == parts(other)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_pem_keys_are_text_but_a_secret_is_all_its_bytes(encoding: str) -> None:
+    private, public = (each.decode().encode(encoding) for each in pair("EdDSA"))
+    token = make("EdDSA", private=private, public=public).issue("u", 7)
+    assert make("EdDSA").find(token, 1) == Identity("u", 7)
+    secret = ("x" * 64).encode(encoding)
+    assert make(private=secret).find(sign(GOOD, key=secret), 1)
