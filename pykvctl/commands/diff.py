@@ -71,6 +71,7 @@ def diff(
         {"from": old.revision, "to": new.revision},
         keys_only=keys_only,
         decode=decode,
+        buffered=True,
     )
     if key and not (old.count or new.count):
         typed = shlex.join(["diff", *args[:2]])

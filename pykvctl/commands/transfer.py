@@ -111,16 +111,17 @@ def _write_keys(
         pages = Pages(client, key_range(prefix, prefix=True), session.full_timeout_s, revision=rev)
         progress.total = pages.count
 
-        def pairs() -> Iterator[Pair]:
+        def pairs() -> Iterator[tuple[bytes, bytes]]:
             nonlocal leased
             for pair in pages:
                 progress.done += 1
                 if pair.lease:
                     leased += 1
-                if with_leased or not pair.lease:
-                    if queue_of(key := pair.key):
-                        jobs.add(key)
-                    yield Pair(key, pair.value)
+                    if not with_leased:
+                        continue
+                if queue_of(key := pair.key):
+                    jobs.add(key)
+                yield key, pair.value
 
         if output.is_terminal:
             progress.hide()

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import groupby
 from typing import TYPE_CHECKING
 
 from pykvctl.connection.paging import Pages
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 SEPARATOR = b"/"
 
 
-@dataclass
+@dataclass(slots=True)
 class TreeNode:
     """A key, or a common prefix of keys, in which case `path` ends with a slash.
 
@@ -33,42 +34,50 @@ class TreeNode:
     path: bytes
     keys: int = 0
     size: int = 0
-    children: dict[bytes, "TreeNode"] = field(default_factory=dict)
+    children: list["TreeNode"] = field(default_factory=list)
 
-    def add(self, pair: kvpb.KeyValue) -> None:
-        """Insert a pair below this node."""
-        node = self
-        size = len(pair.key) + len(pair.value)
-        node.keys += 1
-        node.size += size
-        for path in _steps(pair.key, len(self.path)):
-            node = node.children.setdefault(path, TreeNode(path))
-            node.keys += 1
+    def add(self, folder: bytes, leaves: list["TreeNode"]) -> None:
+        """Append keys that lie directly in `folder`, and sort after all keys added so far."""
+        above = [self]
+        for path in _folders(folder, len(self.path)):
+            siblings = above[-1].children
+            if not siblings or siblings[-1].path != path:
+                siblings.append(TreeNode(path))
+            above.append(siblings[-1])
+        above[-1].children += leaves
+        size = sum(leaf.size for leaf in leaves)
+        for node in above:
+            node.keys += len(leaves)
             node.size += size
 
     def walk(self, depth: int) -> Iterator["TreeNode"]:
         """Yield the node and its descendants, down to `depth` levels; negative for all."""
         yield self
-        if depth:
-            for child in self.children.values():
+        for child in self.children if depth else ():
+            if child.children:
                 yield from child.walk(depth - 1)
+            else:
+                yield child
 
 
-def _steps(key: bytes, start: int) -> Iterator[bytes]:
-    """Yield the prefixes of a key up to each slash after `start`, then the key."""
-    position = key.find(SEPARATOR, start)
-    while 0 <= position < len(key) - 1:
-        yield key[: position + 1]
-        position = key.find(SEPARATOR, position + 1)
-    yield key
+def _folders(path: bytes, start: int) -> Iterator[bytes]:
+    """Yield the prefixes of a path up to each slash from position `start` on."""
+    while start := path.find(SEPARATOR, start) + 1:
+        yield path[:start]
 
 
 def build(prefix: bytes, pairs: Iterable[kvpb.KeyValue]) -> TreeNode:
-    """The tree of pairs whose keys begin with `prefix`."""
+    """The tree of pairs that are sorted by their keys, which begin with `prefix`."""
     root = TreeNode(prefix)
-    for pair in pairs:
-        root.add(pair)
+    leaves = (TreeNode(key := pair.key, 1, len(key) + len(pair.value), []) for pair in pairs)
+    for folder, siblings in groupby(leaves, _folder_of):
+        root.add(folder, list(siblings))
     return root
+
+
+def _folder_of(leaf: TreeNode) -> bytes:
+    """The key up to its last slash; a slash at its end does not count."""
+    return leaf.path[: leaf.path.rfind(SEPARATOR, 0, -1) + 1]
 
 
 @command(
@@ -94,11 +103,12 @@ def tree(session: Session, args: list[str], depth: int) -> None:
         ),
         value=lambda: _value(root, levels),
         draw=lambda console: _draw(console, root, levels),
+        buffered=True,
     )
 
 
 def _value(node: TreeNode, levels: int) -> object:
-    children = [_value(child, levels - 1) for child in node.children.values()] if levels else []
+    children = [_value(child, levels - 1) for child in node.children] if levels else []
     return {
         "path": base64(node.path),
         "keys": node.keys,
@@ -120,7 +130,7 @@ def _draw(console: "Console", root: TreeNode, levels: int) -> None:
     # Draw the lines of the tree here instead of with the Tree class of the `rich` library, which
     # truncates long names.
     def hang(node: TreeNode, guides: str, levels: int) -> None:
-        children = [*node.children.values()] if levels else []
+        children = node.children if levels else []
         for child in children:
             branch, below = ("└── ", "    ") if child is children[-1] else ("├── ", "│   ")
             name = label(child, child.path.removeprefix(node.path))

@@ -52,8 +52,10 @@ class Pages:
 
     def __iter__(self) -> Iterator[kvpb.KeyValue]:
         while True:
-            yield from self._page.kvs
-            if not (self._page.more and self._page.kvs):
+            # A list, because each pass over the message would make new Python objects.
+            pairs = self._page.kvs[:]
+            yield from pairs
+            if not (self._page.more and pairs):
                 return
-            advance_page(self._request, self._page.kvs, PAGE)
+            advance_page(self._request, pairs, PAGE)
             self._page = self._read()

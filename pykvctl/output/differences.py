@@ -19,10 +19,15 @@ _NAMES = {"+": "added", "-": "removed", "~": "changed"}
 INDENT = "    "
 
 
-def _cells(difference: Difference, *, keys_only: bool) -> list[str]:
-    """Return the cells of a difference for a pipe: its sign, its key, and old and new value."""
-    values = [quote(pair.value) for pair in difference if pair and not keys_only]
-    return [difference.sign, quote(difference.key), *values]
+def _row(difference: Difference, *, keys_only: bool) -> str:
+    """Format a difference for a pipe: its sign, its key, and old and new value."""
+    before, after = difference
+    row = f"{difference.sign}\t{quote(difference.key)}"
+    if before and not keys_only:
+        row += f"\t{quote(before.value)}"
+    if after and not keys_only:
+        row += f"\t{quote(after.value)}"
+    return row
 
 
 def _lines(difference: Difference, *, keys_only: bool, decode: bool) -> list[str]:
@@ -30,9 +35,11 @@ def _lines(difference: Difference, *, keys_only: bool, decode: bool) -> list[str
     head = f"{difference.sign} {quote(difference.key)}"
     if keys_only:
         return [head]
-    before, after = (pair.value if pair else None for pair in difference)
-    summary, details = described(before, after, whole=decode)
-    return [f"{head}  {summary}", *(INDENT + line for line in details)]
+    before, after = difference
+    summary, details = described(
+        before.value if before else None, after.value if after else None, whole=decode
+    )
+    return [f"{head}  {summary}"] + [INDENT + line for line in details]
 
 
 def show_differences(
@@ -43,15 +50,17 @@ def show_differences(
     keys_only: bool = False,
     readable: bool = False,
     decode: bool = False,
+    buffered: bool = False,
     totals: Callable[[], Mapping[str, object]] = dict,
 ) -> None:
     """Print differences of keys as they come; in JSON between the fields `heads` and `totals`.
 
     A pipe gets quoted values unless `readable` or `decode` is set; see `described` for the latter.
+    See `present` for `buffered`, which does not suit a report of writes.
     """
     lines = (line for each in found for line in _lines(each, keys_only=keys_only, decode=decode))
     paragraphs = ("\n".join(_lines(each, keys_only=keys_only, decode=decode)) for each in found)
-    rows = (_cells(each, keys_only=keys_only) for each in found)
+    rows = (_row(each, keys_only=keys_only) for each in found)
     if session.printer.name == "json":
         session.streams.write(dumps({**heads, "changes": []}).removesuffix("]}").encode())
         for number, each in enumerate(found):
@@ -61,11 +70,12 @@ def show_differences(
         return
     present(
         session,
-        lines=lambda: paragraphs if readable or decode else map("\t".join, rows),
+        lines=lambda: paragraphs if readable or decode else rows,
         # Consume the differences even for an unsupported output format: etcdctl, too, does the work
         # before it refuses the format.
         value=lambda: list(found),
         draw=lambda console: draw_lines(console, lines),
+        buffered=buffered,
     )
 
 

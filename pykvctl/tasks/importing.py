@@ -10,10 +10,11 @@ from pykvctl.tasks.delayed_jobs import delayed_at, deleted_while_delayed
 from pykvctl.tasks.filetext import KeyFileError, Pair, too_large
 from pykvctl.tasks.guarded_writer import GuardedWriter, is_too_large
 from pykvctl.tasks.within_quotas import Compare, write_within_quotas
+from pykvd.client.errors import PermissionDenied
 from pykvd.client.history.differences import Difference
-from pykvd.client.history.guarded_writes import request_bytes
+from pykvd.client.history.guarded_writes import KEYS_AT_ONCE, request_bytes
 from pykvd.client.services.recipe_keys import delayed_item, is_bookkeeping, queue_of
-from pykvd.common.etcd.methods import TXN
+from pykvd.common.etcd.methods import RANGE, TXN
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.kv_pb2 import KeyValue
@@ -35,6 +36,16 @@ def moved(pair: Pair, prefix: bytes, to: bytes, *, any_prefix: bool) -> Pair:
     return Pair(key, pair.value, pair.line)
 
 
+def _check(key: bytes, value: bytes, line: int, max_bytes: int) -> None:
+    """Raise KeyFileError if a server would refuse to put the pair."""
+    if not key:
+        raise KeyFileError(line, "the key is empty")
+    if request_bytes(key, value) > max_bytes and (
+        rpc.PutRequest(key=key, value=value).ByteSize() + ENVELOPE_BYTES > max_bytes
+    ):
+        raise too_large(line, max_bytes)
+
+
 class Wanted:
     """The pairs to import, kept sorted in a temporary database so that they need not fit memory."""
 
@@ -48,20 +59,19 @@ class Wanted:
 
     def fill(self, pairs: Iterable[Pair], max_bytes: int) -> None:
         """Load all pairs; raises KeyFileError for the first that cannot be imported."""
-        for pair in pairs:
-            key, value, line = pair
-            if not key:
-                raise KeyFileError(line, "the key is empty")
-            if request_bytes(key, value) > max_bytes and (
-                rpc.PutRequest(key=key, value=value).ByteSize() + ENVELOPE_BYTES > max_bytes
-            ):
-                raise too_large(line, max_bytes)
-            try:
-                self._db.execute("insert into pairs values (?, ?, ?)", pair)
-            except self._db.IntegrityError:
-                text = f"{quote(key)} is also in line {self.line_of(key)}"
-                raise KeyFileError(line, text) from None
-            self.count += 1
+        key, line = b"", 0
+
+        def rows() -> Iterator[tuple[bytearray, bytearray, int]]:
+            nonlocal key, line
+            for key, value, line in pairs:
+                _check(key, value, line, max_bytes)
+                # sqlite3 binds a bytearray at once, but searches for an adapter of bytes.
+                yield bytearray(key), bytearray(value), line
+
+        try:
+            self.count = self._db.executemany("insert into pairs values (?, ?, ?)", rows()).rowcount
+        except self._db.IntegrityError:
+            raise KeyFileError(line, f"{quote(key)} is also in line {self.line_of(key)}") from None
 
     def line_of(self, key: bytes) -> int:
         """Return the line number of a key in the imported file; 0 if the file lacks the key."""
@@ -101,6 +111,8 @@ class Import:
         #: Keys that another client wrote after the first comparison, and the import then replaced.
         self.overwritten: list[bytes] = []
         self._first_revision = 0
+        #: Whether no batch has met keys of the store yet, as in the import of a new prefix.
+        self._is_new = True
 
     def write(self, compare: Compare, prefix: bytes) -> Iterator[Difference]:
         """Write the differences below the prefix, and yield each once it is written."""
@@ -146,6 +158,11 @@ class Import:
         return delayed, added - delayed
 
     def _read(self, batch: list[Difference]) -> list[KeyValue | None]:
+        """Read the present pair of each key of a sorted batch."""
+        if self._is_new and len(batch) == KEYS_AT_ONCE:
+            self._is_new = self._is_vacant(batch[0].key, batch[-1].key)
+            if self._is_new:
+                return [None] * len(batch)
         request = rpc.TxnRequest()
         add = request.success.add
         for each in batch:
@@ -160,6 +177,22 @@ class Import:
         self._first_revision = self._first_revision or response.header.revision
         found = (each.response_range.kvs for each in response.responses)
         return [pairs[0] if pairs else None for pairs in found]
+
+    def _is_vacant(self, first: bytes, last: bytes) -> bool:
+        """Whether the store is known to have no key from `first` to `last`.
+
+        One count costs far less than a read of each key.
+        """
+        request = rpc.RangeRequest(key=first, range_end=last + b"\0", count_only=True)
+        try:
+            response = self._client.unary(RANGE, request, self._timeout_s, may_refuse=True)
+        # The user may be allowed to read the file's keys, but not all between them.
+        except RequestError as error:
+            if not error.is_a(PermissionDenied):
+                raise
+            return False
+        self._first_revision = self._first_revision or response.header.revision
+        return not response.count
 
     def surplus(self, prefix: bytes) -> Iterator[Difference]:
         """Yield deletions of the prefix's keys that the file lacks, except keys with a lease."""

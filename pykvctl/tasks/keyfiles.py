@@ -34,7 +34,7 @@ BINARY_KEY = "base64:"
 #: Longer keys are written behind a `?`, which YAML needs for keys of more than 1024 characters.
 SIMPLE_KEY_CHARS = 250
 
-_PATH = re.compile(r"/[\w./-]*", re.ASCII)
+_PATH = re.compile(rb"/[\w./-]*")
 _NOT_YAML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x84\x86-\x9f\ufffe\uffff]")
 _COMMENT_AS_VALUE = re.compile(r":[ \t]+#\S")
 _YAML_TAG = "tag:yaml.org,2002:"
@@ -42,17 +42,14 @@ _ASCII_JSON = json.JSONEncoder()
 _UNICODE_JSON = json.JSONEncoder(ensure_ascii=False)
 
 
-def write_pairs(pairs: Iterable[Pair], form: str) -> Iterator[str]:
+def write_pairs(pairs: Iterable[tuple[bytes, bytes]], form: str) -> Iterator[str]:
     """Yield the text of an export in the format `form`, a piece for each pair."""
     count = 0
-    for count, (key, value, _) in enumerate(pairs, 1):
+    for count, (key, value) in enumerate(pairs, 1):
         if form == "jsonl":
             yield f'{{"key": {_json(key)}, "value": {_json(value)}}}\n'
         elif form == "json":
-            name = key
-            if _text(key) is None or key.startswith(BINARY_KEY.encode()):
-                name = BINARY_KEY.encode() + b64encode(key)
-            yield ("{" if count == 1 else ",") + f"\n  {_json(name)}: {_json(value)}"
+            yield f"{'{' if count == 1 else ','}\n  {_json_name(key)}: {_json(value)}"
         else:
             yield f"{_yaml_key(key)}: {_yaml_value(value)}\n"
     if form == "json" and count:
@@ -63,9 +60,10 @@ def write_pairs(pairs: Iterable[Pair], form: str) -> Iterator[str]:
 
 def _text(data: bytes) -> str | None:
     try:
-        return None if b"\0" in data else data.decode()
+        text = data.decode()
     except UnicodeDecodeError:
         return None
+    return None if "\0" in text else text
 
 
 def _json(data: bytes) -> str:
@@ -76,6 +74,12 @@ def _json(data: bytes) -> str:
         return f'{{"base64": "{b64encode(data).decode()}"}}'
     encoder = _UNICODE_JSON if text.replace("\n", "").isprintable() else _ASCII_JSON
     return encoder.encode(text)
+
+
+def _json_name(key: bytes) -> str:
+    name = _json(key)
+    is_text = name[0] == '"' and not name.startswith(BINARY_KEY, 1)
+    return name if is_text else f'"{BINARY_KEY}{b64encode(key).decode()}"'
 
 
 def _yaml_scalar(data: bytes) -> str:
@@ -94,14 +98,13 @@ def _yaml_scalar(data: bytes) -> str:
 
 
 def _yaml_key(key: bytes) -> str:
-    text = _text(key) or ""
-    shown = text if _PATH.fullmatch(text) else _yaml_scalar(key)
+    shown = key.decode() if _PATH.fullmatch(key) else _yaml_scalar(key)
     return shown if len(shown) <= SIMPLE_KEY_CHARS else f"? {shown}\n"
 
 
 def _yaml_value(value: bytes) -> str:
     """Format a value for YAML; several lines become a block unless trimming would alter them."""
-    if b"\n" not in value:
+    if value.find(b"\n") < 0:
         return _yaml_scalar(value)
     text = _text(value) or ""
     lines = text.removesuffix("\n").split("\n")

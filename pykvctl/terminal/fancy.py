@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from pykvctl.session import Session
 from pykvctl.terminal.interrupts import interruptible
+from pykvctl.terminal.streams import encode
 from pykvd.common.terminals import is_fancy
 
 if TYPE_CHECKING:
@@ -134,13 +135,19 @@ def present(
     lines: Callable[[], Iterable[str]],
     value: Callable[[], object],
     draw: Callable[["Console"], None],
+    buffered: bool = False,
 ) -> None:
-    """Print a result: with `draw` on a terminal, else as plain `lines` or a JSON `value`."""
+    """Print a result: with `draw` on a terminal, else as plain `lines` or a JSON `value`.
+
+    `buffered` lines share their writes, so a failure or a signal may lose the last of them.
+    """
     printer = session.printer
     stdout = session.streams.stdout
     if printer.name == "simple" and is_fancy(stdout, session.environ):
         with console_on(stdout) as console:
             draw(console)
+    elif printer.name == "simple" and buffered:
+        session.streams.write_pieces(encode(f"{line}\n") for line in lines())
     elif printer.name == "simple":
         printer.report(lines(), None)
     else:

@@ -265,13 +265,13 @@ def key_files(data: bytes) -> None:
         with suppress(keyfiles.KeyFileError):
             pairs = [pair[:2] for pair in keyfiles.read_pairs(io.BytesIO(data), form)]
             if form in keyfiles.FORMATS and len(dict(pairs)) == len(pairs):
-                text = "".join(keyfiles.write_pairs((keyfiles.Pair(*p) for p in pairs), form))
+                text = "".join(keyfiles.write_pairs(pairs, form))
                 again = keyfiles.read_pairs(io.BytesIO(text.encode()), form)
                 assert [pair[:2] for pair in again] == pairs
 
 
 def _key_file_seeds() -> list[bytes]:
-    pairs = [keyfiles.Pair(b"/a", b"one\ntwo\n"), keyfiles.Pair(b"\xff", b"\0'\"")]
+    pairs = [(b"/a", b"one\ntwo\n"), (b"\xff", b"\0'\"")]
     texts = ["".join(keyfiles.write_pairs(pairs, form)) for form in keyfiles.FORMATS]
     texts += ["%YAML 1.1\n---\na: &x 1\nb: *x\nc: >\n  d\n? e\n: !!str [f]\n", '{"a": -1.5e3}']
     texts += ['{"header": {}, "kvs": [{"key": "YQ==", "value": "YQ==", "lease": 1}], "count": 1}']

@@ -20,9 +20,9 @@ DELAYED: Final = b"delayed"
 """The value of a claim that only times the delay before the next attempt."""
 
 # Matches the end of a queue item's key: a priority, if any, and then the time and random digits, or
-# the time or counter of etcd's recipes.
+# the time or counter of etcd's recipes. The lookahead only makes other keys fail sooner.
 _ITEM: Final = re.compile(
-    rb"/(\d{5}/)?(\d{34}|\d{19}|(?<=/\d{5}/)\d{16})((/\d{19})?/at-\d+)?(/\d+){0,2}\Z"
+    rb"/(?=[\d/]{16})(\d{5}/)?(\d{34}|\d{19}|(?<=/\d{5}/)\d{16})((/\d{19})?/at-\d+)?(/\d+){0,2}\Z"
 )
 # Matches the helper keys of locks and elections (`<name>`, NUL, hex digits), and the waiters' keys
 # of a double barrier.
@@ -69,8 +69,8 @@ def ends_work(deleted: list[KeyValue]) -> bool:
 
 def queue_of(key: bytes) -> bytes:
     """Return the prefix of the queue of which the key is an item; empty if it is no item."""
-    found = None if is_bookkeeping(key) else _ITEM.search(key)
-    return key[: found.start() + 1] if found else b""
+    found = _ITEM.search(key)
+    return key[: found.start() + 1] if found and not is_bookkeeping(key) else b""
 
 
 def bookkeeping_prefixes(queue: bytes) -> list[bytes]:

@@ -13,7 +13,7 @@ import pytest
 from pykvctl.tasks.guarded_writer import GuardedWriter
 from pykvd.client import Client, put
 from pykvd.client.errors import RequestTooLarge
-from tests.harness import PYKVD
+from tests.harness import PYKVD, running
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
 
@@ -149,6 +149,28 @@ def test_a_long_import_warns_when_it_prunes_keys_that_another_client_just_wrote(
     _, err, status = cli("import", "-", "k/", "--prune", stdin=text)
     assert status == 0
     assert 'deleted 2 keys that another client wrote meanwhile, such as "k/399"' in err
+
+
+@pytest.mark.parametrize("present", [0, 127, 128, 255])
+def test_a_long_import_finds_a_present_key_at_either_end_of_a_batch(client, cli, present):
+    client.put(f"k/{present:03}", "v")
+    out, _, status = cli("import", "-", stdin="".join(f"k/{n:03}: v\n" for n in range(300)))
+    assert (status, out.splitlines()[-1]) == (0, "299 added, 0 changed, 0 deleted, 1 unchanged")
+
+
+def test_a_long_import_needs_no_permission_for_the_keys_between_its_own():
+    with running(PYKVD, ["--bcrypt-cost=4"]) as server, Client(server.endpoint) as root:
+        for user in ("root", "app"):
+            root.auth.add_user(user, "secret")
+            root.auth.add_role(user)
+            root.auth.grant_role(user, user)
+        for prefix in ("a/", "c/"):
+            root.auth.grant_permission("app", "readwrite", prefix, prefix=True)
+        root.auth.enable()
+        text = "".join(f"{folder}/{n}: v\n" for folder in "ac" for n in range(100)).encode()
+        out, err, status = run_cli(["--user=app:secret", "import", "-"], environment(server), text)
+    assert (status, err) == (0, b"")
+    assert out.endswith(b"200 added, 0 changed, 0 deleted, 0 unchanged\n")
 
 
 def test_an_import_whose_stdout_pipe_is_closed_reports_how_many_keys_it_wrote(client, server):

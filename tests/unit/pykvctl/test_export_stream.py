@@ -22,7 +22,7 @@ PAIRS = [
 
 
 def records(pairs, form):
-    return [piece.encode() for piece in write_pairs(pairs, form)]
+    return [piece.encode() for piece in write_pairs((pair[:2] for pair in pairs), form)]
 
 
 def readers(form):

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from pykvctl.tasks import filetext
 from pykvctl.tasks.dumps import Dump
-from pykvctl.tasks.filetext import KeyFileError, Pair
+from pykvctl.tasks.filetext import KeyFileError
 from pykvctl.tasks.keyfiles import FORMATS, read_pairs, write_pairs
 
 AWKWARD = ["no", "007", "1e3", "~", "", "base64:", "key", "value", "/a", "a", " ", "\n", "\r", "\t"]
@@ -21,7 +21,7 @@ DATA = TEXTS.map(str.encode) | st.binary(max_size=4)
 
 
 def written(pairs, form):
-    return "".join(write_pairs((Pair(*pair) for pair in pairs.items()), form)).encode()
+    return "".join(write_pairs(pairs.items(), form)).encode()
 
 
 def read(data):

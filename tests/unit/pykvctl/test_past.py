@@ -59,7 +59,7 @@ def test_the_tree_command_counts_each_key_once_in_every_parent_prefix(keys: list
     for node in root.walk(-1):
         below = [key for key in keys if key.startswith(node.path)]
         if node.children:
-            deeper = sum(child.keys for child in node.children.values())
+            deeper = sum(child.keys for child in node.children)
             assert deeper + (node.path in keys) == node.keys == len(below)
             assert node is root or node.path.endswith(b"/")
 
