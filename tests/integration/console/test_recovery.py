@@ -334,6 +334,23 @@ def test_four_logged_in_windows_all_get_live_updates_of_a_folder(browser, own_se
             expect_in_panes(tab.context.pages, f"value {number}")
 
 
+def test_a_refusal_that_arrives_after_the_login_asks_for_no_second_one(browser, own_server):
+    with Client(own_server.endpoint) as client:
+        require_login(client)
+    with console(browser, own_server.url) as tab:
+        held = []
+        tab.page.route("**/auth/user/list", lambda route: held.append(route), times=1)  # noqa: PLW0108
+        page = tab.open("#/keys")
+        page.evaluate("""async () => {
+            const { call } = await import(new URL("api.js", document.querySelector("script").src));
+            call("auth/user/list").then((reply) => (window.users = reply.users));
+        }""")
+        log_in(page)
+        held[0].continue_()
+        page.wait_for_function("() => window.users || document.querySelector('dialog')")
+        assert page.evaluate("window.users") == ["root"]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("backup_has_auth", [True, False])
 def test_a_logged_in_page_resumes_live_updates_after_a_snapshot_restore(

@@ -182,10 +182,13 @@ function refusal(response, text) {
 const needsLogin = (error) => [NO_USER, NO_TOKEN, OLD_TOKEN].includes(error.reason);
 
 async function withLogin(send) {
+  const sentWith = token;
   try {
     return await send();
   } catch (error) {
     if (!needsLogin(error) || !session.ask) throw error;
+    // The user has logged in while this request was under way.
+    if (token && token !== sentWith) return withLogin(send);
     login ??= session.ask(error.reason !== NO_USER && user !== "").finally(() => {
       login = null;
     });
