@@ -220,7 +220,7 @@ def fault(name: str, value: str) -> str:
 
 def backup_keys(text: str) -> list[str]:
     """The keys in the text of a backup.key, without comments; the first one encrypts."""
-    return re.sub("#.*", "", text).split()
+    return re.sub(r"#[^\r\n]*", "", text).split()
 
 
 def drops_backup_key(old: Settings, new: Settings) -> bool:

@@ -4,8 +4,10 @@ Blanks separate words; `'single quotes'` keep everything, `"double quotes"` know
 """
 
 import re
+import sys
 
 from pykvctl.errors import CommandError, ExitCode
+from pykvctl.terminal.streams import encode
 from pykvd.common.gotext.quoting import unquote
 
 _WORD = re.compile(
@@ -18,17 +20,25 @@ _WORD = re.compile(
 
 
 def split_words(line: str) -> list[str]:
-    """The words of a line; CommandError for a bad escape or a quote that is not closed."""
+    """The words of a line; CommandError for a bad escape or a quote that is not closed.
+
+    They are decoded as arguments of the process are, so that commands get their bytes back with
+    `os.fsencode` in any locale.
+    """
     if _WORD.sub("", line).strip():
         raise CommandError(f"a quote is not closed: {line}", ExitCode.INVALID_INPUT)
-    return [_value(match) for match in _WORD.finditer(line)]
+    return [_argument(_value(match)) for match in _WORD.finditer(line)]
 
 
-def _value(match: re.Match[str]) -> str:
+def _value(match: re.Match[str]) -> bytes:
     if match["double"] is None:
-        return match["single"] if match["single"] is not None else match["plain"]
+        return encode(match["single"] if match["single"] is not None else match["plain"])
     try:
-        body = unquote(match["double"].encode("utf-8", "surrogateescape"))
+        return unquote(encode(match["double"]))
     except ValueError as error:
         raise CommandError(str(error), ExitCode.INVALID_INPUT) from None
-    return body.decode("utf-8", "surrogateescape")
+
+
+def _argument(word: bytes) -> str:
+    # Unlike `os.fsdecode` on Windows, this raises nothing for bytes that are not UTF-8.
+    return word.decode(sys.getfilesystemencoding(), "surrogateescape")

@@ -83,7 +83,7 @@ def resolver_from(resolv_conf: bytes) -> Resolver:
     """
     from dns.resolver import Resolver  # noqa: PLC0415 - slow to import
 
-    servers = []
+    servers: list[str] = []
     lines = []
     for line in text_of(resolv_conf).split("\n"):
         keyword, *values = re.split("[#;]", line)[0].split() or [""]

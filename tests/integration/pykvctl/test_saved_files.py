@@ -1,5 +1,8 @@
 """Files as editors on Windows save them give the same result as clean ones."""
 
+import os
+import subprocess
+import sys
 from io import BytesIO
 
 import pytest
@@ -93,3 +96,10 @@ def test_txn_names_utf_16_of_either_byte_order_as_the_fault(server, encoding):
     refusal = "Error: standard input is not UTF-8: save it as UTF-8\n"
     assert call(server, "txn", stdin=f"\ufeff{TXN}".encode(encoding)) == (1, refusal)
     assert server.client().get("k") is None
+
+
+def test_txn_stores_a_utf_8_letter_in_an_ascii_locale(server):
+    ascii_only = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    command = [sys.executable, "-m", "pykvctl", f"--endpoints={server.endpoint}", "txn"]
+    subprocess.run(command, input=TXN.encode(), env=os.environ | ascii_only, check=True)
+    assert server.client().get_text("k") == "café"

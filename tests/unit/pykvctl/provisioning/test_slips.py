@@ -192,6 +192,10 @@ def test_a_backup_key_that_is_saved_again_as_utf_16_is_still_the_same_key(three)
     assert three.folder.settings("a")["backup.key"] == text
 
 
+def test_a_comment_in_a_backup_key_ends_at_any_line_end():
+    assert backup_keys("# new\ra\r# old\r\nb # c\n") == ["a", "b"]
+
+
 def test_a_restore_killed_at_any_step_can_be_aborted_back_to_the_old_data(home):
     for model in killed_at_each_step(home, restore_latest):
         if model.folder.restoring.exists():
