@@ -185,9 +185,9 @@ def test_simulation_catches_a_planted_bug_in_what_a_pick_spares(
     finds(text, recipe="neighbours", level=6)
 
 
-def test_simulation_catches_a_planted_bug_where_the_end_of_a_delay_wakes_no_worker(monkeypatch):
-    monkeypatch.setattr(idle_workers, "item_keys", lambda key: [key])
-    finds("sleeps while", recipe="queue claim", level=6, workers=1, seconds=20)
+def test_simulation_catches_a_planted_bug_where_a_free_item_wakes_no_worker(monkeypatch):
+    monkeypatch.setattr(idle_workers, "item_keys", lambda _: [])
+    finds("sleeps while", recipe="queue get", level=6, workers=1)
 
 
 def test_simulation_catches_a_planted_bug_where_a_stopped_worker_uses_an_attempt(monkeypatch):

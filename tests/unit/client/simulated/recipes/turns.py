@@ -2,7 +2,6 @@
 
 import json
 import threading
-from collections import Counter
 from datetime import timedelta
 from functools import partial
 
@@ -53,7 +52,8 @@ class Working(_Turning):
     def __init__(self, run):
         super().__init__(run)
         self._done = set()
-        self._deliveries = Counter()
+        self._deliveries = []
+        """The value and attempt of each; checked later, because `work` swallows a Violation."""
         self._jobs = [b"job %d" % number for number in range(6)] + [b"fails", b"hangs"]
 
     async def prepare(self, actor):
@@ -62,12 +62,7 @@ class Working(_Turning):
 
     async def round(self, actor):
         async def handle(job):
-            require(job.attempt <= 3, f"{job} has too many attempts")
-            self._deliveries[job.key] += 1
-            if not self._is_disturbed():
-                require(job.attempt == self._deliveries[job.key], f"{job} has lost an attempt")
-                is_repeated = job.value in self._done and job.value != b"hangs"
-                require(not is_repeated, f"{job} is done twice")
+            self._deliveries.append((job.value, job.attempt))
             await actor.sleep(6 if job.value == b"hangs" else self.rng.uniform(0, 0.5))
             if job.value == b"fails":
                 raise KeyError
@@ -88,7 +83,12 @@ class Working(_Turning):
         dead = [kv.value for kv in self.history.now(self.base + b"__failed/q/")]
         require(self._done | set(dead) == set(self._jobs), f"jobs are lost: {self._done}, {dead}")
         require(dead.count(b"fails") == dead.count(b"hangs") == 1, f"dead letters: {dead}")
-        require(len(dead) == 2 or self._is_disturbed(), f"good jobs are dead letters: {dead}")
+        for job in self._jobs:
+            attempts = [attempt for value, attempt in self._deliveries if value == job]
+            require(max(attempts, default=0) <= 3, f"{job} has too many attempts")
+            expected = [1, 2, 3] if job in {b"fails", b"hangs"} else [1]
+            is_right = attempts == expected or self._is_disturbed()
+            require(is_right, f"{job} has lost an attempt, or is done twice: {attempts}")
 
     def _is_disturbed(self):
         has_faults = self.run.world.network.troubles or "interrupts" in self.plan.faults
