@@ -35,7 +35,7 @@ def clear(engine: Engine, prefix: bytes, checks: NameChecks) -> Plan[int]:
     for guard in _GUARDS:
         found = Survey(nested_names=nested)
         for kind in _KINDS:
-            yield from checks.survey(kind, found, since=scanned)
+            yield from checks.survey(kind, found, scanned)
         yield from checks.refuse_holders_at(found.suspects, None)
         scanned = found.revision
         gaps = _gaps(prefix, nested)

@@ -32,7 +32,7 @@ from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes import clearing, dead_letters
 from pykvd.client.recipes.items import Items
 from pykvd.client.recipes.keys import new_keys, next_number, unique_key
-from pykvd.client.recipes.queue_names import RECORDS, NameChecks, Survey, is_no_item
+from pykvd.client.recipes.queue_names import RECORDS, NameChecks, is_no_item
 from pykvd.client.recipes.spellings import Spellings
 from pykvd.client.recipes.waiting import commit, commit_spare, pair_of, read
 from pykvd.client.runtime.log import logger
@@ -223,10 +223,7 @@ class BaseQueue:
 
     def without_nested(self, kind: bytes, count: int, revision: int) -> Plan[int]:
         """Subtract the nested queues' keys from the `count` of the items or failed items."""
-        found = Survey()
-        if count:
-            yield from self.checks.survey(kind, found, revision=revision, hurries=True)
-        return count - found.nested
+        return count and count - (yield from self.checks.count_nested(kind, revision))
 
     def _take(self, items: Items, deadline: float | None) -> Plan[bytes | None]:
         item = yield from self._remove_first(items, deadline)

@@ -7,12 +7,13 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
+from pykvd.client.core import methods
 from pykvd.client.core.misuse import quoted, warn_once
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.recipes.waiting import read
 from pykvd.client.services import batches, paging
 from pykvd.common.etcd import holders
-from pykvd.common.etcd.queue_keys import CLAIMS, FAILED, nested_folder
+from pykvd.common.etcd.queue_keys import CLAIMS, DELAYS, FAILED, nested_folder
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
@@ -28,6 +29,9 @@ _OWN_DAY: Final = re.compile(rb"(\d{5}/)?\d{5}(?=\d{29})")
 _COUNTER: Final = re.compile(rb"\A(attempts|repeats|returns)/")
 # Matches the first digits of the time in a key that a queue has made; they last for months.
 _SEASON: Final = re.compile(rb"\d{3}(?=\d{31})")
+# Matches a part of every key that a nested queue has among the items. One search of a whole page
+# of keys is much faster than `is_nested` for each.
+_NESTING: Final = re.compile(rb"/(\d{34}|%b|%b|%b)" % (CLAIMS, DELAYS, FAILED))
 
 
 def is_no_item(pair: KeyValue) -> bool:
@@ -48,10 +52,8 @@ class Survey:
 
     revision: int = 0
     """The revision at which the scan began."""
-    nested: int = 0
-    """The number of keys that belong to nested queues."""
     nested_names: set[bytes] = field(default_factory=set)
-    """Beginnings of names that cover those keys, and the next keys of the same queues."""
+    """Beginnings of names that cover the keys of nested queues, also their next keys."""
     suspects: list[bytes] = field(default_factory=list)
     """The keys whose names fit a lock or a similar recipe."""
 
@@ -95,25 +97,12 @@ class NameChecks:
             warn_once(self._engine, "nested", self._name, text)
         return is_nested
 
-    def survey(
-        self,
-        kind: bytes,
-        found: Survey,
-        *,
-        since: int = 0,
-        revision: int = 0,
-        hurries: bool = False,
-    ) -> Plan[None]:
+    def survey(self, kind: bytes, found: Survey, since: int) -> Plan[None]:
         """Scan the keys of one `kind`, or the items if that is empty, and add them to `found`.
 
-        Only keys that were created after `since` are read, as of `revision` if that is given. With
-        `hurries` the scan jumps over a long backlog, and so misses a nested queue whose name begins
-        with the same five digits as the time of an item there.
+        Only keys that were created after the revision `since` are read.
         """
-        prefix = kind + self._prefix
-        request = range_request(
-            prefix, prefix=True, limit=SCAN_PAGE, revision=revision, keys_only=True
-        )
+        request = range_request(kind + self._prefix, prefix=True, limit=SCAN_PAGE, keys_only=True)
         request.min_create_revision = since and since + 1
         while True:
             page = yield from read(self._engine, request)
@@ -123,15 +112,34 @@ class NameChecks:
             if not (page.more and page.kvs):
                 return
             paging.advance_page(request, page.kvs, SCAN_PAGE)
-            last = page[-1].key
-            own = _OWN_DAY.match(last, len(prefix)) if hurries else None
-            if own and not self.is_nested(last, kind):
+
+    def count_nested(self, kind: bytes, revision: int) -> Plan[int]:
+        """Count the keys of nested queues among the items, or among the failed items.
+
+        The scan jumps over a long backlog, and so misses a nested queue whose name begins with the
+        same five digits as the time of an item there.
+        """
+        prefix = kind + self._prefix
+        request = range_request(
+            prefix, prefix=True, limit=SCAN_PAGE, revision=revision, keys_only=True
+        )
+        count = 0
+        while True:
+            page = yield from self._engine.call(methods.RANGE, request)
+            keys = [pair.key for pair in page.kvs[:]]
+            if kind or _NESTING.search(b"".join(keys)):
+                count += sum(self.is_nested(key, kind) for key in keys)
+            if not (page.more and keys):
+                return count
+            own = _OWN_DAY.match(keys[-1], len(prefix))
+            if own and not self.is_nested(keys[-1], kind):
                 request.key = prefix + own[0] + b":"  # ":" is the byte after "9"
+            else:
+                request.key = keys[-1] + b"\0"
 
     def _note(self, key: bytes, kind: bytes, found: Survey) -> None:
         item_name = self._item_name(key, kind)
         if folder := _nested_folder(item_name, kind):
-            found.nested += 1
             season = _SEASON.match(item_name, len(folder))
             name = folder + (season[0] if season else b"")
             counter = _COUNTER.match(key.removeprefix(CLAIMS + self._prefix)) if kind else None
