@@ -13,6 +13,7 @@ from pykvd.client.recipes.keys import new_keys
 from pykvd.client.recipes.queue import whole_seconds
 from pykvd.client.services import batches, expiring
 from pykvd.client.txn import ItemPut, Operation, txn_result
+from pykvd.pb.rpc_pb2 import PutRequest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -44,8 +45,13 @@ class Producer:
         data = arguments.data("value", value)
         deadline = self._engine.deadline(None)
         (key,) = yield from self._queue.next_keys(self._lane, 1, deadline)
-        request = self._request(self._pairs([key], [data]))
-        txn_result(request, (yield from self._write(request, self._engine.left(deadline))))
+        timeout = self._engine.left(deadline)
+        if self._delay:
+            request = self._request(self._pairs([key], [data]))
+            txn_result(request, (yield from self._write(request, timeout)))
+        else:
+            write = self._engine.call(methods.PUT, PutRequest(key=key, value=data), timeout)
+            yield from self._queue.explained(write)
         return key
 
     def put_many(self, values: Iterable[Data]) -> Plan[list[bytes]]:
