@@ -1,0 +1,38 @@
+"""What the workers of a queue cost: with a backlog, while idle, and for a job beside idle ones.
+
+A request is one job. Each pykvd is called by its own client, and etcd by this checkout's.
+"""
+
+import json
+import subprocess
+from pathlib import Path
+
+import click
+
+from benchmarks.command import Measurement, amount, only
+from benchmarks.report import Readings
+from benchmarks.servers import lone_server, python_of
+
+_SCRIPT = Path(__file__).with_name("queue_loads.py")
+#: For each load, how many times as large its second input is.
+_GROWTH = {"backlog": 100, "idle queues": 10, "idle workers": 10}
+
+
+@click.command("queues", Measurement, help=__doc__)
+@only(_GROWTH)
+@amount("--jobs", 20, "In the small backlog.")
+@amount("--queues", 40, "The fewer idle queues.")
+@amount("--workers", 10, "The fewer idle workers.")
+@amount("--seconds", 10.0, "For idle queues, which poll every 10 s; a fifth for idle workers.")
+def command(
+    name: str, rows: list[str], *, jobs: int, queues: int, workers: int, seconds: float
+) -> Readings:
+    sizes = {"backlog": jobs, "idle queues": queues, "idle workers": workers}
+    python = python_of("pykvd" if name == "etcd" else name)
+    with lone_server(name) as server:
+        for load in rows:
+            for size in (sizes[load], sizes[load] * _GROWTH[load]):
+                duration = seconds if load == "idle queues" else seconds / 5
+                words = load, server.client_port, server.pid, size, duration
+                output = subprocess.check_output([*python, _SCRIPT, *map(str, words)], timeout=600)
+                yield from json.loads(output).items()
