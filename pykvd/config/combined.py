@@ -38,8 +38,8 @@ class AllOptions(
     Values are ready for use: a 0 that means "the default" is replaced by that default.
     """
 
-    #: The options that the constructor was given, even at their default. As an `InitVar` this is no
-    #: option, but `dataclasses.replace`, which passes all options, carries it over.
+    #: The result of `named_options`. As an `InitVar` this is no option, but `dataclasses.replace`,
+    #: which passes all options, carries it over.
     _named: InitVar[frozenset[str]] = frozenset()
 
     def __post_init__(self) -> None:  # type: ignore[override]  # `Options` has stored `_named`

@@ -402,3 +402,8 @@ def _items(given: object, types: tuple[type, ...], what: str) -> tuple[Any, ...]
     if not isinstance(given, _COLLECTIONS) or not all(isinstance(each, types) for each in given):
         raise TypeError(f"a tuple of {what}, or text with commas")
     return tuple(given)
+
+
+def named_options(options: Options) -> frozenset[str]:
+    """Return the options that the constructor was given, even at their default."""
+    return frozenset(vars(options)["_named"])

@@ -20,7 +20,7 @@ from pykvd.common.sockets.hostport import join_host_port
 from pykvd.common.version import VERSION
 from pykvd.config import URL, Config, ConfigError, FeatureGates
 from pykvd.config.gates import FEATURE_GATES
-from pykvd.config.options import Unset, UnsetText
+from pykvd.config.options import Unset, UnsetText, named_options
 from pykvd.config.paths import with_absolute_paths
 from pykvd.config.urls import parse_address
 from pykvd.daemon.changes import CLUSTER
@@ -70,7 +70,7 @@ def protected_settings(files: Files, config: Config) -> Settings:
         last = {name: stored[name] for name in stored if name.startswith("auto_compaction_")}
     except formats.NewerFormatError:
         last = {}
-    kept = omitted_protections(last, settings, vars(config)["_named"])
+    kept = omitted_protections(last, settings, named_options(config))
     check_peers(settings | kept)
     if kept:
         warn_caller(

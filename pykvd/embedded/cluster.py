@@ -25,6 +25,7 @@ from pykvd.common.files.directories import (
     refuse_single_store,
 )
 from pykvd.config.config import Config
+from pykvd.config.options import named_options
 from pykvd.config.urls import URL
 from pykvd.embedded.background import BackgroundServer
 from pykvd.raft import NONE
@@ -318,7 +319,7 @@ def _chosen_directory(config: Config | None) -> str | None:
         return None
     # A Config that was renamed by `replace` keeps the default directory of its first name.
     is_default = config.data_dir in {f"{config.name}.etcd", Config().data_dir}
-    return None if is_default and "data_dir" not in vars(config)["_named"] else config.data_dir
+    return None if is_default and "data_dir" not in named_options(config) else config.data_dir
 
 
 def _has_started(member: ClusterMember) -> bool:
