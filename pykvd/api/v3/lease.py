@@ -38,7 +38,7 @@ from pykvd.store.lessor import Lease
 TIME_TO_LIVE = "lease-time-to-live"
 #: etcd's bookkeeping cost of a lease against the quota, in bytes.
 LEASE_COST = 64
-#: The leader lists up to this many keys of a lease without a task, which would cost more than they.
+#: Up to this many keys of a lease are listed at once; a task would cost more than the list itself.
 _LISTED_AT_ONCE = STEP // 4
 
 
