@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from pykvd.pb import rpc_pb2 as rpc
     from pykvd.pb.writes_pb2 import WriteRequest
 
+    Send = Callable[[Engine, rpc.TxnRequest, WriteRequest, float | None], Plan[rpc.TxnResponse]]
+
 
 class KeptLease(Protocol):
     """The interface of a lease that the blocking and the asyncio client both implement."""
@@ -129,11 +131,11 @@ class Session(Generic[L]):
         request: rpc.TxnRequest,
         fields: WriteRequest,
         deadline: float | None,
-        holds: Callable[[rpc.TxnResponse], bool] = lambda response: bool(response.responses),
+        send: Send = expiring.write_with_leases,
     ) -> Plan[rpc.TxnResponse | None]:
         """Grant our own lease in the Txn that puts the recipe's key; raises Unimplemented.
 
-        Returns None if nothing is held: `holds` says so, or the lease has ended already.
+        Returns None if nothing is held: no operation ran, or the lease has ended already.
         """
         engine = self.engine
         self.granted_at = self.engine.clock()
@@ -147,8 +149,8 @@ class Session(Generic[L]):
         with kept_leases.requesting() as note:
             note(lease_id)
             try:
-                response = yield from expiring.write_with_leases(engine, request, fields, deadline)
-                if not holds(response):
+                response = yield from send(engine, request, fields, deadline)
+                if not response.responses:
                     return None
                 self.lease = lease
                 self.ends_with_key = True

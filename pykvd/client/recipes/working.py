@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, Generic
 
 from pykvd.client import errors
 from pykvd.client.core.misuse import quoted
-from pykvd.client.core.steps import Await
+from pykvd.client.core.steps import Await, Finish
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes import dead_letters, tenures
 from pykvd.client.recipes.job_claim import JobClaim
@@ -17,6 +17,7 @@ from pykvd.client.recipes.session import L
 from pykvd.client.recipes.turns import Pace, is_transient
 from pykvd.client.runtime.log import jobs_logger
 from pykvd.client.services import block_ends
+from pykvd.client.services.cancellation import GRACE
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -112,7 +113,11 @@ class JobTurn(Generic[L]):
     def abandon(self) -> Plan[None]:
         """Give up the claim, without an outcome; a job that has not begun keeps its attempt."""
         self.handler_ended.set()
-        return self.claim.abandon() if self._has_begun else self.claim.withdraw()
+        if self._has_begun:
+            yield from self.claim.abandon()
+        else:
+            with contextlib.suppress(TimeoutError):  # it goes on in the background
+                yield Finish(self.claim.withdraw(), self._engine.clock() + GRACE)
 
     def begin(self) -> Plan[None]:
         """Wait for an item; the claim has none after a stop or a transient error."""

@@ -12,6 +12,7 @@ import pytest
 
 from pykvd.client import errors, put
 from tests.unit.client.simulated.network import Faults
+from tests.unit.client.simulated.world import MEMBERS
 from tests.unit.client.virtual_runs import as_actor, at_level, running, work
 
 pytestmark = pytest.mark.slow
@@ -144,6 +145,30 @@ def test_a_worker_that_ends_while_it_finishes_a_job_leaves_the_next_job_its_atte
         await asyncio.wait([working])
         await asyncio.sleep(5 * latency)
         assert await work(queue, attempts=1, blocking=False) == (b"next", 1)
+
+
+@both_clients
+@pytest.mark.parametrize("seconds", [12, 35])
+def test_a_server_that_hangs_during_a_job_uses_no_attempt_of_the_next_job(kind, seconds):
+    world = at_level(6)
+    seen = []
+
+    def thaw():
+        for endpoint in MEMBERS:
+            world.network.thaw(endpoint)
+
+    async def scenario(actor):
+        async def handler(job):
+            seen.append((job.value, job.attempt))
+            if job.value == b"first":
+                world.network.frozen.update(MEMBERS)
+                world.scheduler.after(seconds, thaw)
+
+        await work_for(world, actor, seconds + 12, handler, ["first", "next"], attempts=1)
+        assert (world.store.keys(b""), world.store.leases) == ([], {})
+
+    as_actor(world, kind, scenario)
+    assert seen == [(b"first", 1), (b"next", 1)]
 
 
 @pytest.mark.parametrize("event", ["is put again", "loses its claim", "meets a full quota"])
