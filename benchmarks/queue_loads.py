@@ -81,6 +81,11 @@ def blocking_backlog(meter: Meter, jobs: int) -> Rows:
     """One thread works off a backlog, by `claim` and by `work`."""
     stop = threading.Event()
     left = iter(range(jobs - 1, -1, -1))
+
+    def handle(_: object) -> None:
+        if not next(left):
+            stop.set()
+
     with Client(meter.endpoint) as client:
         queue = client.queue("queues/backlog")
         queue.put_many([VALUE] * (jobs + 20))
@@ -92,7 +97,7 @@ def blocking_backlog(meter: Meter, jobs: int) -> Rows:
         claims = meter.end()
         queue.put_many([VALUE] * jobs)
         meter.begin()
-        queue.work(lambda _: next(left) or stop.set(), stop=stop)
+        queue.work(handle, stop=stop)
         work = meter.end()
     return {
         f"blocking claim, backlog of {jobs}": with_rate(claims, jobs),

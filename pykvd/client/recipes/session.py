@@ -131,13 +131,15 @@ class Session(Generic[L]):
         request: rpc.TxnRequest,
         fields: WriteRequest,
         deadline: float | None,
-        send: Send = expiring.write_with_leases,
+        send: Send | None = None,
     ) -> Plan[rpc.TxnResponse | None]:
         """Grant our own lease in the Txn that puts the recipe's key; raises Unimplemented.
 
-        Returns None if nothing is held: no operation ran, or the lease has ended already.
+        Returns None if nothing is held: no operation ran, or the lease has ended already. `send`
+        replaces `expiring.write_with_leases`, for a caller that undoes a doubtful write itself.
         """
         engine = self.engine
+        send = send or expiring.write_with_leases
         self.granted_at = self.engine.clock()
         fields.leases.add(ID=lease_id, TTL=self.ttl)
         lease = self._make(lease_id, self.ttl, self.granted_at)
