@@ -305,7 +305,7 @@ def _children(client: "Client", listing: Listing, timeout_s: float) -> list[byte
     while True:
         page = client.unary(RANGE, request, timeout_s)
         request.revision = request.revision or page.header.revision
-        listing.add([pair.key for pair in page.kvs])
+        listing.add([pair.key for pair in page.kvs], page.count)
         if not (page.more and page.kvs):
             return listing.children
 

@@ -20,7 +20,7 @@ from pykvd.client.history.undo_choice import Choice, ended_leases
 from pykvd.client.services import batches
 from pykvd.client.services.cancellation import was_refused
 from pykvd.client.services.recipe_keys import is_bookkeeping, is_held, may_be_held
-from pykvd.client.values import Deletion, KeyChange, TxnResult, UndoResult
+from pykvd.client.values import Deletion, KeyChange, UndoResult
 from pykvd.common.gotext.quoting import quote
 
 if TYPE_CHECKING:
@@ -301,30 +301,29 @@ class PrefixUndo:
         """Put back those of the pairs whose keys are still absent, and return them."""
         restored: list[KeyValue] = []
 
-        def put_back(kv: KeyValue) -> txn.Draft:
-            lease = None if self._without_lease else kv.lease
-            put = txn.put(kv.key, kv.value, lease=lease)
-            return txn.Draft().when(txn.mod_revision(kv.key) == 0).then(put)
-
         def send(some: slice, _: int) -> Plan[None]:
-            drafts = list(map(put_back, pairs[some]))
-            whole = txn.Draft().then(*map(txn.nested, drafts)) if len(drafts) > 1 else drafts[0]
-            done = yield from txn.commit(self._engine, whole.request, self._timeout)
-            results = done.responses if len(drafts) > 1 else [done]
-            for kv, result in zip(pairs[some], results, strict=True):
-                if isinstance(result, TxnResult) and result.succeeded:
-                    restored.append(kv)
+            absent = pairs[some]
+            while absent and not (yield from self._put_if_all_absent(absent)):
+                present = yield from self._read([kv.key for kv in absent], 0)
+                absent = [kv for kv, now in zip(absent, present, strict=True) if not now]
+            restored.extend(absent)
 
         prefix = prefix_of(self._engine)
         # Count each key's bytes twice: it appears in the put and in the condition that guards it.
         sizes = [len(prefix) + 2 * len(kv.key) + len(kv.value) for kv in pairs]
         try:
-            yield from batches.in_batches(self._engine, sizes, send, lambda max_ops: max_ops - 1)
+            yield from batches.in_batches(self._engine, sizes, send, lambda max_ops: max_ops)
         except (errors.EtcdError, KeyboardInterrupt) as error:
             if restored or not was_refused(error):
                 self._on_stop(error, PartialUndo(revision, len(restored), len(pairs)))
             raise
         return restored
+
+    def _put_if_all_absent(self, pairs: list[KeyValue]) -> Plan[bool]:
+        draft = txn.Draft().when(*(txn.mod_revision(kv.key) == 0 for kv in pairs))
+        for kv in pairs:
+            draft.then(txn.put(kv.key, kv.value, lease=None if self._without_lease else kv.lease))
+        return (yield from txn.commit(self._engine, draft.request, self._timeout)).succeeded
 
     # The following methods report what the undo could not restore.
 

@@ -33,7 +33,7 @@ from pykvd.common.platforms import after_fork
 from pykvd.common.weak import WeakValues
 
 if TYPE_CHECKING:
-    from collections.abc import ItemsView, Iterator, ValuesView
+    from collections.abc import ItemsView, Iterable, Iterator, ValuesView
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan, Signal
@@ -312,6 +312,12 @@ class Replica(Generic[V]):
         if self._excess:
             raise errors.ResourceExhausted(self._excess)
         return self.data
+
+    def pick(self, names: Iterable[str]) -> dict[str, V]:
+        """Return those of the keys that exist, as of one revision, without copying all others."""
+        with self._lock:
+            data = self.readable()
+            return {name: _decoded(data[name]) for name in names if name in data}
 
     def wait(self, revision: object, timeout: Duration | None) -> Plan[None]:
         """Wait until the copy has reached `revision`, or for None the cluster's present revision.

@@ -117,6 +117,8 @@ class Scan:
         self._learnt = 0
         """The revision that the first page was read at, unless the caller chose it."""
         self.done = False
+        self.count = 0
+        """The number of keys from the last page's first one on."""
 
     def page(self) -> Plan[list[KeyValue]]:
         """Read the next page, and set `done` after the last one."""
@@ -127,6 +129,7 @@ class Scan:
         if found.kvs:
             advance_page(request, found.kvs, self._page_size)
         self.done = not found.more
+        self.count = found.count
         return found.kvs
 
     def _read(self) -> Plan[RangeResult]:
@@ -158,7 +161,7 @@ def children(engine: Engine, prefix: arguments.Data, timeout: Duration | None) -
     def plan() -> Plan[list[bytes]]:
         while not scan.done:
             page = yield from scan.page()
-            listing.add([each.key for each in page])
+            listing.add([each.key for each in page], scan.count)
         return [child for child in listing.children if child != parent]
 
     return plan()

@@ -9,6 +9,8 @@ from pykvd.pb import rpc_pb2 as rpc
 
 PAGE: Final = 1000
 """The most keys that one request reads; small children share a request."""
+SHORT_PAGE: Final = 16
+"""The keys that a request reads while each child has more than a whole page."""
 
 
 class Listing:
@@ -29,12 +31,18 @@ class Listing:
             limit=PAGE,
         )
         """The request for the next page."""
+        self._left = 0
+        """The number of keys from the last page's first one on."""
 
-    def add(self, keys: list[bytes]) -> None:
-        """Take the keys of a page, and make `request` begin after the last child."""
+    def add(self, keys: list[bytes], count: int) -> None:
+        """Take a response's keys and count, and make `request` begin after the last child."""
         if not keys:
             return
         ends = [key.find(b"/", len(self._prefix) + 1) + 1 for key in keys]
         found = list(dict.fromkeys(key[: end or None] for key, end in zip(keys, ends, strict=True)))
         self.children += found
         self.request.key = prefix_end(found[-1]) if ends[-1] else found[-1] + b"\0"
+        # A short page cannot show that its child is large, but the counts show that of the last.
+        passed, self._left = self._left - count, count
+        has_large_children = len(found) == 1 and max(len(keys), passed) >= PAGE
+        self.request.limit = SHORT_PAGE if has_large_children else PAGE

@@ -10,7 +10,7 @@ from pykvd.client import errors
 from pykvd.client.history.history import prefix_history
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.settings import MIRROR_BYTES
-from pykvd.client.recipes.mirror import MirrorView, Replica
+from pykvd.client.recipes.mirror import Replica
 from pykvd.client.recipes.waiting import commit
 from pykvd.client.services import batches
 from pykvd.client.settings.model import SettingsModel
@@ -45,17 +45,22 @@ class LiveSettings(Generic[M]):
     def start(self, timeout: Duration | None) -> Plan[None]:
         """Take the first value from the loaded mirror, or else from the history."""
         try:
-            self.value = self._model.parse(MirrorView(self.replica).snapshot())
+            self.value = self._mirrored()
         except errors.InvalidSettings as error:
             self.value = yield from self._last_valid(error, timeout)
             self._report(error)
 
+    def _mirrored(self) -> M:
+        return self._model.parse(self.replica.pick(self._model.defaults))
+
     def _last_valid(self, error: errors.InvalidSettings, timeout: Duration | None) -> Plan[M]:
-        history = yield from prefix_history(self._engine, self._prefix, 0, timeout)
-        for change in reversed(history.changes):
-            with suppress(errors.Compacted, errors.InvalidSettings):
-                stored = yield from self._read(change.revision - 1, timeout)
-                return self._model.parse(_values(stored))
+        # The last change is the likely fault, and is found without a search of the whole history.
+        for limit in (1, 0):
+            history = yield from prefix_history(self._engine, self._prefix, limit, timeout)
+            for change in reversed(history.changes):
+                with suppress(errors.Compacted, errors.InvalidSettings):
+                    stored = yield from self._read(change.revision - 1, timeout)
+                    return self._model.parse(_values(stored))
         error.add_note("the history has no valid revision of these settings either")
         raise error
 
@@ -63,7 +68,7 @@ class LiveSettings(Generic[M]):
         # The lock keeps an `update` from replacing newer settings by older ones.
         with self._lock:
             try:
-                self.value = self._model.parse(MirrorView(self.replica).snapshot())
+                self.value = self._mirrored()
                 self.error = None
             except errors.InvalidSettings as error:
                 self._report(error)

@@ -352,14 +352,15 @@ class RangeReader:
         ]
 
     def _passing(self, page: Page) -> Generator[list[bytes], None, Page]:
-        rows = yield from self.rows(page)
-        rows = list(filter(self._passes, rows))
-        return [row.key for row in rows], [row.entry for row in rows]
-
-    def _passes(self, row: Row) -> bool:
+        """The part of a page that passes the filters."""
+        keys, entries = page
+        # The record ids have the mod revisions, so the keys that these rule out need no rows.
         low, high = self._mod_bounds
+        kept = [at for at, each in enumerate(ids_of(entries)) if low <= each >> MAIN_SHIFT <= high]
+        rows = yield from self.rows(([keys[at] for at in kept], [entries[at] for at in kept]))
         first, last = self._create_bounds
-        return low <= row.record_id >> MAIN_SHIFT <= high and first <= row.create <= last
+        rows = [row for row in rows if first <= row.create <= last]
+        return [row.key for row in rows], [row.entry for row in rows]
 
     def rows(self, page: Page) -> Generator[list[bytes], None, list[Row]]:
         """The rows of a page; older versions may have to be read from the store."""

@@ -28,6 +28,28 @@ def test_children_are_the_keys_and_the_prefixes_of_one_level(client, name):
         view.children(None)
 
 
+def pages_read(monkeypatch):
+    """A list that gets the length of each page of a listing."""
+    lengths = []
+    add = Listing.add
+
+    def noting_add(self, keys, count):
+        lengths.append(len(keys))
+        add(self, keys, count)
+
+    monkeypatch.setattr(Listing, "add", noting_add)
+    return lengths
+
+
+def test_a_listing_reads_short_pages_only_among_large_children(client, name, monkeypatch):
+    monkeypatch.setattr(listing, "PAGE", 64)
+    sizes = dict.fromkeys("abc", 64) | dict.fromkeys("defghijk", 20)
+    client.put_many({f"{name}{each}/{n}": "" for each, size in sizes.items() for n in range(size)})
+    pages = pages_read(monkeypatch)
+    assert client.children(name) == [f"{name}{each}/".encode() for each in sizes]
+    assert pages == [64, 16, 16, 16, 16, 64, 40]
+
+
 def test_a_listing_skips_the_keys_below_each_child(client, server, name, monkeypatch):
     monkeypatch.setattr(listing, "PAGE", 64)
     view = client.namespace(name)
@@ -37,19 +59,15 @@ def test_a_listing_skips_the_keys_below_each_child(client, server, name, monkeyp
     view.put_many(dict.fromkeys((f"deep/{key}" for key in deep), ""))
     assert view.children() == [b"a/", *map(str.encode, flat), b"deep/"]
 
-    read = []
-    add = Listing.add
-    monkeypatch.setattr(Listing, "add", lambda self, keys: (read.extend(keys), add(self, keys)))
+    pages = pages_read(monkeypatch)
     assert view.children("deep") == [b"deep/a/", b"deep/z/"]
     assert ls(server, "-p", f"{name}deep") == [f"{name}deep/{each}/".encode() for each in "az"]
-    assert len(read) < len(deep) / 5
+    assert sum(pages) < len(deep) / 5
 
 
 def test_many_small_children_share_a_request(client, name, monkeypatch):
     client.put_many({f"{name}{child}/{number}": "" for child in range(9) for number in range(100)})
-    pages = []
-    add = Listing.add
-    monkeypatch.setattr(Listing, "add", lambda self, keys: (pages.append(keys), add(self, keys)))
+    pages = pages_read(monkeypatch)
     assert (len(client.children(name)), len(pages)) == (9, 1)
 
 
@@ -58,8 +76,8 @@ def test_all_pages_of_a_listing_are_of_one_revision(client, server, name, monkey
     client.put_many({f"{name}a/{number}": "" for number in range(100)})
     add = Listing.add
 
-    def write_between_pages(self, keys):
-        add(self, keys)
+    def write_between_pages(self, keys, count):
+        add(self, keys, count)
         run_cli(["--endpoints", server.endpoint, "put", f"{name}late", "1"], {})
 
     monkeypatch.setattr(Listing, "add", write_between_pages)

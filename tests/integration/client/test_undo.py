@@ -9,9 +9,10 @@ from datetime import timedelta
 
 import pytest
 
-from pykvd.client import AmbiguousUndo, KeyChanged, LeaseNotFound, NothingToUndo, errors
+from pykvd.client import AmbiguousUndo, Client, KeyChanged, LeaseNotFound, NothingToUndo, errors
 from pykvd.client.history import history
 from pykvd.client.history.replaying import Replay
+from pykvd.client.history.undoing_prefix import PrefixUndo
 from tests.harness import PYKVD, running, wait_until
 
 DATA = {f"item/{number:02}": str(number) for number in range(20)}
@@ -555,6 +556,26 @@ def test_undoing_the_release_of_a_lock_raises_nothing_to_undo(app, rescuer):
         with pytest.raises(NothingToUndo, match=r"none of the missing keys.*lock"):
             rescuer.undo("", prefix=True, revision=revision)
         assert values(app) == {}
+
+
+@pytest.mark.parametrize("written", [["item/07"], list(DATA)], ids=["one", "all"])
+def test_an_undo_skips_keys_that_are_written_just_before_it_restores_them(
+    app, server, name, monkeypatch, written
+):
+    accident(app)
+    restore = PrefixUndo._restore
+
+    def after_another_client(undo, revision, pairs):
+        with Client(server.endpoint) as other:
+            other.namespace(name).put_many(dict.fromkeys(written, "theirs"))
+        return restore(undo, revision, pairs)
+
+    monkeypatch.setattr(PrefixUndo, "_restore", after_another_client)
+    with pytest.warns(RuntimeWarning, match="changed since"):
+        result = app.undo("", prefix=True)
+    assert result.skipped == [key.encode() for key in written]
+    assert len(result.changes) == len(DATA) - len(written)
+    assert values(app) == DATA | dict.fromkeys(written, "theirs")
 
 
 def test_an_undo_that_fails_midway_reports_how_many_keys_it_restored(make, kind):

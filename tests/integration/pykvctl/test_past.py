@@ -363,7 +363,7 @@ def test_undo_that_times_out_midway_prints_a_command_that_restores_the_remaining
         monkeypatch.setattr(txn, "commit", failing)
         _, err, status = warned(cli := Cli(server), "undo", "/app/", "--prefix")
         assert (status, err.splitlines()[0]) == (1, "Error: context deadline exceeded")
-        advice = re.search("at least 127 of 200 keys of revision 3.*`pykvctl (.*)`", err)
+        advice = re.search("at least 128 of 200 keys of revision 3.*`pykvctl (.*)`", err)
         cli(*advice[1].split())
         assert db.count("/app/", prefix=True) == 200
 
