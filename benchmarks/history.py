@@ -7,7 +7,7 @@ it, or below another prefix.
 import asyncio
 import time
 import tracemalloc
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 
 import click
@@ -21,15 +21,18 @@ _CALLERS = 200
 _GROWTH = 10
 
 
-async def _write(endpoint: str, revisions: int) -> None:
-    keys = (f"/{'other' if n % 10 else 'app'}/{n % 100}" for n in range(revisions))
+def put_each(endpoint: str, keys: Iterator[str]) -> None:
+    """Put 100 B to each key, in a revision of its own."""
 
     async def put(client: AsyncClient) -> None:
         for key in keys:
             await client.put(key, bytes(100))
 
-    async with AsyncClient(endpoint, timeout=60) as client:
-        await asyncio.gather(*(put(client) for _ in range(_CALLERS)))
+    async def put_all() -> None:
+        async with AsyncClient(endpoint, timeout=60) as client:
+            await asyncio.gather(*(put(client) for _ in range(_CALLERS)))
+
+    asyncio.run(put_all())
 
 
 def _cost(call: Callable[[], object]) -> dict[str, float]:
@@ -50,7 +53,8 @@ def command(name: str, revisions: int) -> Readings:
     with lone_server(name) as server, Client(server.endpoint) as client:
         written = 0
         for size in (revisions, _GROWTH * revisions):
-            asyncio.run(_write(server.endpoint, size - written))
+            keys = (f"/{'other' if n % 10 else 'app'}/{n % 100}" for n in range(size - written))
+            put_each(server.endpoint, keys)
             written = size
             client.history("/app/0", limit=1)  # imports, and a connection
             calls = {

@@ -105,6 +105,13 @@ def test_benchmarking_only_defrag_also_runs_the_compaction_that_it_depends_on():
     assert (result.exit_code, rows) == (0, ["compaction --physical", "defrag"] * 2), result.output
 
 
+@pytest.mark.long
+def test_the_everyday_benchmark_reports_its_rows_for_each_interface_and_size():
+    result = run("everyday", "--rounds=1", "--size=2")
+    assert result.exit_code == 0, result.output
+    assert len(re.findall(r"`undo` of N deleted keys( \| [\d.,]+){3} \|", result.stdout)) == 2
+
+
 def test_the_history_benchmark_reports_rows_for_two_revision_counts():
     result = run("history", "--servers=pykvd", "--rounds=1", "--revisions=50")
     rows = re.findall(r"(\d+) revisions \| [\d.,]+ \|", result.stdout)
