@@ -239,9 +239,9 @@ class Queueing(Scenario):
         """No item has stayed free for long during a wait that has just ended."""
         if self.plan.level < Level.V0_15 or self.run.storm.was_full:
             return  # a worker may lose every race, or find no room for its claim
-        if self.run.troubled(actor):
-            return
         longest = 2.5 + 20 * self.plan.latency
+        if self.run.now - began <= longest or self.run.troubled(actor):
+            return
         first = self.history.revision_at(began)
         free_since = dict.fromkeys(self._free_at(first), began)
         for revision in range(first + 1, self.history.revision + 2):
