@@ -81,7 +81,7 @@ def _flag_rows(options: Iterable[Option]) -> list[str]:
 
 def _flag_row(option: Option) -> tuple[str, str]:
     short = "".join(f"{name}, " for name in option.opts if name[1] != "-") or "    "
-    default = option.type.show(option.default)
+    default = "" if option.default is None else option.type.show(option.default)
     value = f"[={default}]" if option.type.switch else f"={default}"
     return f"  {short}{option.long}{value}", option.help or ""
 
