@@ -92,7 +92,9 @@ nav:
       - Guarantees: guarantees.md
       - Limits: limits.md
       - Compatibility: compatibility.md
-      - Server flags: reference/flags.md
+      - Performance: performance.md
+      - Benchmark results: reference/benchmarks.md
+      - Server options: reference/flags.md
       - Commands: reference/commands.md
       - Metrics and logs: reference/metrics.md
       - Archives: reference/archives.md
@@ -125,11 +127,9 @@ nav:
       - pytest fixtures: reference/testing.md
       - Proxies in a program: reference/proxies.md
       - Transports: reference/transports.md
-  - How it works:
+  - Changing pykvd:
       - Architecture: architecture.md
       - Where do I change X?: changing.md
-      - Performance: performance.md
-      - Benchmark results: reference/benchmarks.md
       - Decisions:
           - Own transport: adr/0001-own-transport.md
           - WAL format: adr/0002-wal-format.md

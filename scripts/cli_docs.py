@@ -8,15 +8,20 @@ A test compares the pages with this output, so that they are always those of the
 import io
 import json
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
+from dataclasses import fields
+from inspect import formatannotation
 from pathlib import Path
+from typing import get_args
 
 from pykvctl.commands import ROOT
 from pykvctl.dispatch import run
-from pykvctl.options.catalog import CATALOG, FILES, HISTORY, TOPICS, V2
+from pykvctl.options.catalog import CATALOG, TOPICS
 from pykvctl.options.usage import leaves
 from pykvctl.terminal.streams import Streams
 from pykvd.common.flags.values import Option
+from pykvd.config import Config
+from pykvd.config import options as config_options
 from pykvd.config.catalog import FLAGS, GROUPS, IGNORED_FLAGS
 from pykvd.config.support import NO_EFFECT, REFUSED
 from pykvd.proxy.commands import gateway, grpc_proxy
@@ -24,24 +29,18 @@ from pykvd.proxy.commands import gateway, grpc_proxy
 REFERENCE = Path(__file__).parent.parent / "docs" / "reference"
 SUMMARIES = Path(__file__).parent.parent / "pykvctl" / "options" / "summaries.py"
 GENERATED = "<!-- Written by `make generate`; do not edit. -->"
-FLAG_COLUMNS = ("flag", "default", "meaning")
 NOTES = dict.fromkeys(NO_EFFECT, " No effect.") | dict.fromkeys(REFUSED, " Refused.")
-#: Links to the earlier headings of these topics keep working.
-OLD_ANCHORS = {
-    HISTORY: "the-past-of-keys",
-    FILES: "files-without-a-server",
-    V2: "habits-of-etcd-v2",
-}
+#: The type of each attribute of `Config`.
+TYPES = {field.name: field.type for field in fields(Config)}
 #: A flag in the help of pykvctl: its names, the default of a switch or of another flag, its text.
 HELP_ROW = re.compile(r"^ +((?:-\w, )?--[\w-]+)(?:\[=(\w+)\]|=(.*?))\t+(.*)$", re.MULTILINE)
 
 
-def table(head: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
-    """A Markdown table."""
-    lines = [head, ("---",) * len(head), *rows]
-    return "\n".join(
-        "| " + " | ".join(cell.replace("|", r"\|") for cell in line) + " |" for line in lines
-    )
+def listing(names: str, default: str, text: str) -> str:
+    """A flag as an item of a list. A switch that is off by default shows no default."""
+    default = default.strip('"[]')
+    shown = "" if default in ("", "false") else f" (`{default}`)"
+    return f"- `{names}`{shown}: {prose(text)}"
 
 
 def prose(text: str) -> str:
@@ -49,71 +48,82 @@ def prose(text: str) -> str:
     return re.sub(r"([<*])", r"\\\1", text).replace(r"\<", "&lt;")
 
 
-def flag_row(names: str, default: str, text: str) -> tuple[str, ...]:
-    """A row under FLAG_COLUMNS."""
-    default = default.strip('"[]')
-    return f"`{names}`", default and f"`{default}`", prose(text)
+def server_option(option: config_options.Option) -> str:
+    """An option of the server as an item of a list, with all its names."""
+    field = option.flag.replace("-", "_")
+    names = f"--{option.flag}`, `{config_options.variable_of(option.flag)}"
+    if field in TYPES:
+        held = get_args(TYPES[field])[0] if hasattr(TYPES[field], "__metadata__") else TYPES[field]
+        kind = re.sub(r"\w+\.(?=\w)", "", formatannotation(held))
+        names += f"`, `{field}: {kind}"
+    text = option.help + NOTES.get(option.flag, "")
+    return listing(names, option.kind.show(option.default), text)
 
 
 def server_flags() -> Iterator[str]:
     """The paragraphs of flags.md."""
-    yield "# Server flags"
+    yield "# Server options"
     yield (
-        "These are the flags of `pykvd` and `pykvd discovery`; the proxies' come last. A server "
-        "flag has a variable: `--data-dir` is `ETCD_DATA_DIR`.\n"
-        "Sizes in bytes take units, as in `8GB` or `64MiB`.\n"
+        "These are the options of `pykvd` and `pykvd discovery`; the proxies' flags come last. "
+        "Each is named as flag, as variable, and as argument of "
+        "[`pykvd.Config`](configuration.md) with the type of its attribute. The default is in "
+        "parentheses; without one it is empty, or off."
+    )
+    yield (
+        "Sizes in bytes take units, as in `8GB` or `64MiB`. "
         "[Durations](cli-details.md#durations) are written `300ms`, `1h30m` or "
         "`7d`, and `--flag=false` turns a switch off. "
         "[Installing](../installing.md#configuring-the-server) covers the configuration file."
     )
     for title, options in GROUPS.items():
         yield f"## {title}"
-        rows = (
-            flag_row(f"--{o.flag}", o.kind.show(o.default), o.help + NOTES.get(o.flag, ""))
-            for o in options
-        )
-        yield table(FLAG_COLUMNS, rows)
+        yield "\n".join(map(server_option, options))
     yield "## Older names"
-    older = [(f"`--{f.name}`", f"`{f.replacement}`") for f in FLAGS.values() if f.replacement]
-    yield table(("flag", "now"), older)
+    older = [flag for flag in FLAGS.values() if flag.replacement]
+    renamed = [flag for flag in older if flag.replacement == f"--{flag.name.partition('-')[2]}"]
+    names = ", ".join(f"`--{flag.name}`" for flag in renamed)
+    yield f"These flags now lack `experimental-`: {names}. Others have a replacement:"
+    yield "\n".join(f"- `--{f.name}`: `{f.replacement}`" for f in older if f not in renamed)
     ignored = ", ".join(f"`--{name}`" for name in sorted(IGNORED_FLAGS))
     yield f"As etcd does, the server ignores {ignored}."
     for group in (gateway, grpc_proxy):
         yield f"## pykvd {group.name} start"
         shown = [o for o in group.commands["start"].params if isinstance(o, Option)]
-        rows = (
-            flag_row(o.long, o.type.text(o.default), o.help or "") for o in shown if not o.hidden
+        yield "\n".join(
+            listing(o.long, o.type.text(o.default), o.help or "") for o in shown if not o.hidden
         )
-        yield table(FLAG_COLUMNS, rows)
 
 
-def help_rows(*command: str) -> list[tuple[str, ...]]:
-    """The flags that the help of a command of pykvctl lists as its own."""
+def help_flags(*command: str) -> str:
+    """A list of the flags that the help of a command of pykvctl lists as its own."""
     out = io.BytesIO()
     run([*command, "--help"], Streams(io.BytesIO(), out, io.BytesIO()), {})
     own = out.getvalue().decode().partition("\nOPTIONS:")[2].partition("\nGLOBAL OPTIONS:")[0]
     found = HELP_ROW.findall(own)
-    return [flag_row(n, on or default, text) for n, on, default, text in found if n != "-h, --help"]
+    return "\n".join(
+        listing(n, on or default, text) for n, on, default, text in found if n != "-h, --help"
+    )
 
 
 def commands() -> Iterator[str]:
     """The paragraphs of commands.md."""
     yield "# Commands"
-    yield "These are all commands of `pykvctl`. [Command line](../cli.md) shows them at work."
+    yield (
+        "These are all commands of `pykvctl`. [Command line](../cli.md) shows them at work. A "
+        "flag's default is in parentheses; without one it is empty, or off."
+    )
     yield "## Flags of all commands"
     yield "Each has a variable: `--endpoints` is `ETCDCTL_ENDPOINTS`."
-    yield table(FLAG_COLUMNS, help_rows())
+    yield help_flags()
     summaries = dict(leaves(ROOT))
     for topic in TOPICS:
-        if topic in OLD_ANCHORS:
-            yield f'<a id="{OLD_ANCHORS[topic]}"></a>'
         yield f"## {topic}"
         for name in sorted(name for name in summaries if CATALOG[name].topic == topic):
             yield f"### {name}"
             yield prose(summaries[name])
             yield f"    {CATALOG[name].example}"
-            if rows := help_rows(*name.split()):
-                yield table(FLAG_COLUMNS, rows)
+            if flags := help_flags(*name.split()):
+                yield flags
 
 
 def pages() -> dict[Path, str]:

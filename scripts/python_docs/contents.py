@@ -12,20 +12,38 @@ class Page(NamedTuple):
     introduction: str
 
 
+#: The types that the signatures of CALL_PAGES leave out, by argument; `_CALLS` tells them.
+COMMON_TYPES = {
+    "key": "Data",
+    "value": "Data",
+    "name": "Data",
+    "end": "Data",
+    "lease": "HasId | int",
+    "endpoint": "str",
+    "ttl": "Duration",
+    "timeout": "Duration",
+}
+CALL_PAGES = ("client.md", "asyncio.md", "transactions.md")
+
 _CALLS = """\
-[Client](../client.md) is the guide. These arguments mean the same in every call:
+[Client](../client.md) is the guide. A signature leaves out a type that the default shows, or that
+this table has. These arguments mean the same in every call:
 
 | argument | meaning |
 | --- | --- |
-| `key`, `value`, `name` | bytes, or text that is sent as UTF-8 |
-| `end` | the first key after a range; `""` for all keys from `key` on |
+| `key`, `value`, `name` | [`Data`](transactions.md#data): bytes, or text that is sent as UTF-8 |
+| `end` | `Data`: the first key after a range; `""` for all keys from `key` on |
 | `prefix=True` | all keys that begin with `key` |
 | `revision` | read the keys as they were at this revision; 0 for now |
 | `serializable` | read the member's local state, which needs no leader but may be outdated |
 | `keys_only` | leave the values out |
 | `prev_kv` | also return the previous keys and values |
-| `ttl` | the time to live of a lease. It is rounded up to whole seconds, and the least is 2 s |
-| `timeout` | a duration. `None` is the client's timeout, or no limit for a lock, item or event |
+| `lease` | a lease, or its id |
+| `endpoint` | the address of the member to call; by default any of the client's |
+| `ttl` | a `Duration`: the time to live. It is rounded up to whole seconds, and the least is 2 s |
+| `timeout` | a `Duration`. `None` is the client's timeout, or no limit for a lock, item or event |
+
+A [`Duration`](transactions.md#duration) is a number of seconds, or a `timedelta`.
 
 Besides the [errors](errors.md) that its entry names, a call to a server can raise these:
 
@@ -48,10 +66,14 @@ PAGES = {
     "errors.md": Page(
         "Errors of the client",
         "pykvd.client.errors",
-        "[Failures](../connections.md#errors-and-when-to-retry) says how to handle them.",
+        "These are the classes of `pykvd.client.errors`. An `EtcdError` has the gRPC code of its "
+        "base unless its entry names another. "
+        "[Connections and errors](../connections.md#errors-and-when-to-retry) is the guide.",
     ),
     "results.md": Page(
-        "Results", "pykvd.client.values", "Both clients return these immutable values."
+        "Results",
+        "pykvd.client.values",
+        "Both clients return these immutable values, which are in `pykvd.client.values`.",
     ),
     "transactions.md": Page(
         "Conditions and operations",
@@ -65,10 +87,12 @@ PAGES = {
         "pykvd.client.wire.endpoint.Endpoint",
         "A transport carries a client's calls. You need these only for `Client(transport=...)`, "
         "which takes `GrpcioTransport` or any other implementation of [`Transport`](#transport). "
-        "That entry shows a wrapper and a mock.\n\n"
+        "That entry shows a wrapper and a mock. `pykvd.client.transport` also has the classes for "
+        "asyncio.\n\n"
         "Your own transport, subclass or wrapper sees etcd's methods. Set `carries_any_method = "
-        "True` on it to have its writes [applied once](../guarantees.md#each-write-once); they "
-        "then call `/pykvdpb.Writes/Put` and its siblings.",
+        "True` on it to have its writes "
+        "[applied once](../guarantees.md#exactly-once-writes-on-retry); "
+        "they then call `/pykvdpb.Writes/Put` and its siblings.",
     ),
     "client.md": Page(
         "The blocking client",
@@ -79,14 +103,23 @@ PAGES = {
     "asyncio.md": Page(
         "The asyncio client",
         "",
-        "The common arguments and errors are those of the [blocking client](client.md). Methods "
-        "that differ only by `await` link to their description there.",
+        "`AsyncClient` and its objects have the methods, attributes, arguments and errors of the "
+        "[blocking client](client.md). This page has only the differences. These hold "
+        "everywhere:\n\n"
+        "- `pykvd.client` exports an `Async` class wherever it exports the blocking one.\n"
+        "- `with` is `async with`, `for` over a watch or another stream is `async for`, and a task "
+        "takes the place of a thread.\n"
+        "- The functions that you pass to `lead`, `schedule`, `stm` and `work` are coroutine "
+        "functions.\n"
+        "- `lease`, `register`, `mirror`, `settings` and `watch` return an "
+        "[`AwaitableContext`](client.md#awaitablecontext): await it, or enter it with "
+        "`async with`.",
     ),
     "configuration.md": Page(
         "Configuration",
         "pykvd.config.Config pykvd.config.member pykvd.config.clustering pykvd.config.operation "
         "pykvd.config.backup pykvd.config.security pykvd.config",
-        "Every option in the tables below is a keyword argument and an attribute of `Config`. "
+        "[Server options](flags.md) lists the keyword arguments and attributes of `Config`. "
         "[Embedding](../embedding.md#options) has an example.",
     ),
     "embedding.md": Page(

@@ -72,15 +72,12 @@ def members(entry: Entry, entries: Entries) -> dict[str, griffe.Object]:
 
 
 def description(source: griffe.Object) -> str:
-    """The docstring; for an attribute also a `#:` comment, or its class's sentences about it."""
+    """The docstring, or the `#:` comment above an attribute."""
     if source.docstring or not source.lineno:
         return source.docstring.value if source.docstring else ""
     above = map(str.strip, reversed(source.module.lines[: source.lineno - 1]))
     comment = [line[3:] for line in takewhile(lambda line: line.startswith("#:"), above)]
-    if comment or not (source.is_attribute and isinstance(source.parent, griffe.Class)):
-        return "\n".join(reversed(comment))
-    sentences = re.split(r"(?<=\.)\s+", description(source.parent))
-    return " ".join(each for each in sentences if f"`{source.name}`" in each)
+    return "\n".join(reversed(comment))
 
 
 def type_of(attribute: griffe.Attribute) -> Any:
@@ -144,7 +141,7 @@ def _needed(entry: Entry, entries: Entries) -> Iterator[griffe.Object]:
     shown = [m for name, m in members(entry, entries).items() if is_shown(f"{entry.name}.{name}")]
     for source in (entry.source, *shown):
         for each in types_in(source):
-            # The tables of options spell out the aliases of `config`.
+            # flags.md spells out the aliases of `config`.
             is_named_type = each.is_attribute and not each.path.startswith("pykvd.config.")
             if is_named_type or each.path.startswith(("pykvd.client.", "pykvd.daemon.")):
                 yield each

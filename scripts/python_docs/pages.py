@@ -1,38 +1,30 @@
 """Writes entries as Markdown that reads well in the repository and on the site."""
 
 import re
-from collections.abc import Iterator
-from dataclasses import fields
-from importlib import import_module
+from collections.abc import Iterable, Iterator
+from dataclasses import is_dataclass
 from pathlib import Path
-from typing import Any
 
 import griffe
 
 from pykvd.client import EtcdError
-from pykvd.config.catalog import OPTIONS
-from pykvd.config.options import Options
-from scripts.cli_docs import NOTES, REFERENCE, prose, table
-from scripts.python_docs.contents import PAGES
+from pykvd.config.catalog import GROUPS
+from pykvd.config.options import Options, options_of
+from scripts.cli_docs import GENERATED, REFERENCE
+from scripts.python_docs.contents import CALL_PAGES, PAGES
+from scripts.python_docs.declarations import Declarations, default, imported, parameter_names
 from scripts.python_docs.entries import (
-    DOTTED_NAME,
     ROOT,
     Entries,
     Entry,
     definition,
     description,
-    is_global,
     is_shown,
     members,
     type_of,
     types_in,
 )
 
-GENERATED = "<!-- Written by `make generate`; do not edit. -->"
-#: The longest signature that stays on one line.
-WIDTH = 76
-#: The parameters of a longer one.
-LONG_LIST = re.compile(r"\(\n.*?\n\)", re.DOTALL)
 PROTOCOLS = {
     "__await__": "`await`",
     "__enter__": "`with`",
@@ -43,6 +35,18 @@ PROTOCOLS = {
     "__getitem__": "`[]`",
     "__lt__": "`==`, `!=`, `<`, `>`",
 }
+#: Types that most signatures have. A page links to each once.
+FREQUENT = ("Data", "Duration")
+#: Descriptions of parameters that add nothing to the table of common arguments.
+OBVIOUS = (
+    "- `key`: the key.",
+    "- `end`: the first key after the range.",
+    "- `prefix`: all keys that begin with `key`.",
+    "- `revision`: as it was at this revision; 0 for now.",
+    "- `timeout`: seconds.",
+)
+#: What every asyncio declaration or description has in place of the blocking one's words.
+ASYNC_WORDS = re.compile(r"\bAsync(?=[A-Z])|\basync ")
 _PARTS = re.split(r"^## (.*)", Path(__file__).with_name("notes.md").read_text(), flags=re.MULTILINE)
 #: Examples and links to the guides, by the name of their entry.
 ENTRY_NOTES = dict(zip(_PARTS[1::2], map(str.strip, _PARTS[2::2]), strict=True))
@@ -59,209 +63,234 @@ def pages(entries: Entries) -> dict[Path, str]:
 
 
 class _Writer:
-    """Yields the paragraphs of one page."""
+    """Yields the paragraphs of one page.
+
+    An asyncio class and the priority queue have a *twin*: the blocking class, or the plain queue.
+    Their entries have only what differs from it.
+    """
 
     def __init__(self, name: str, entries: Entries) -> None:
         self._name = name
         self._entries = entries
+        self._by_name = {each.name: each for each in entries.values()}
+        self._errors = [each for each in entries.values() if _is_error(each.source)]
+        self._declarations = Declarations(entries, has_common_types=name in CALL_PAGES)
+        self._linked_types: set[str] = set()
 
     def page(self) -> Iterator[str]:
         own = [each for each in self._entries.values() if each.page == self._name]
         own.sort(key=lambda each: each.name != "AsyncClient")
         yield f"# {PAGES[self._name].title}"
         yield PAGES[self._name].introduction
-        yield "On this page:\n" + ",\n".join(map(self._link, own)) + "."
         for entry in own:
             yield f"## {entry.name}"
-            if isinstance(entry.source, griffe.Class):
-                yield from self._class(entry, entry.source)
+            if not isinstance(entry.source, griffe.Class):
+                yield from self._item(_path(entry), entry.source)
+            elif twin := self._twin(entry):
+                yield from self._differences(entry, twin)
             else:
-                yield from self._item(f"{entry.module}.{entry.name}".lstrip("."), entry.source)
+                yield from self._class(entry, entry.source)
 
     def _class(self, entry: Entry, source: griffe.Class) -> Iterator[str]:
-        own, kind = members(entry, self._entries), _imported(source)
-        path, constructor = f"{entry.module}.{entry.name}", own.get("__init__")
-        is_options = kind.__base__ is Options
-        if entry.module and constructor and not is_options and self._can_be_called(constructor):
-            yield from self._item(f"class {path}", constructor, description(source))
+        kind = imported(source)
+        own = self._shown(entry)
+        constructor = self._constructor(entry)
+        if constructor and is_dataclass(kind):
+            # The list of attributes has the types and defaults.
+            yield _code(f"class {_path(entry)}({', '.join(parameter_names(constructor))})")
+            yield from self._text(description(source))
+        elif constructor:
+            yield from self._item(f"class {_path(entry)}", constructor, description(source))
         else:
-            yield entry.module and _code(f"class {path}")
-            yield from _docstring(description(source))
-        yield self._bases(source)
-        # Some classes define the other kind of `with` only to explain the mistake.
-        works = [n for n in PROTOCOLS if n in own and own[n].is_function and _is_typed(own[n])]
-        yield f"Works with {', '.join(PROTOCOLS[name] for name in works)}." if works else ""
-        yield _notes(entry.name)
-        if is_options:
-            yield table(("option", "type", "default", "meaning"), _options(kind, source))
+            # The introduction of a page about one module names that module.
+            if entry.module and entry.module != PAGES[self._name].names:
+                yield _code(f"class {_path(entry)}")
+            yield from self._text(description(source))
+        yield " ".join(filter(None, [self._bases(source), self._protocols(entry), _status(kind)]))
+        yield ENTRY_NOTES.get(entry.name, "")
+        if kind.__base__ is Options:
+            title = next(name for name, each in GROUPS.items() if each == tuple(options_of(kind)))
+            anchor = re.sub(r"[()]", "", title.lower()).replace(" ", "-")
+            yield f"See [{title}](flags.md#{anchor})."
             return
         if issubclass(kind, EtcdError) and kind is not EtcdError:
-            text = f" Text: `{kind.text}`." if "text" in own and kind.text else ""
-            yield f"Code: `{kind.default_code.name}`.{text}"
             own = {name: each for name, each in own.items() if name not in vars(EtcdError)}
-        yield from self._members(entry, own)
-
-    def _members(self, entry: Entry, own: dict[str, griffe.Object]) -> Iterator[str]:
+        yield self._attributes(each for each in own.values() if each.is_attribute)
         for name, member in own.items():
-            if not is_shown(path := f"{entry.name}.{name}"):
-                continue
-            yield f"### {path}"
-            if isinstance(member, griffe.Function) and (twin := self._twin(entry, member)):
-                yield from self._referral(member, twin)
-                yield ENTRY_NOTES.get(path, "")
-            else:
+            if member.is_function:
+                yield f"### {entry.name}.{name}"
                 yield from self._item(name, member)
-                yield _notes(path)
+                yield ENTRY_NOTES.get(f"{entry.name}.{name}", "")
 
-    def _twin(self, entry: Entry, method: griffe.Function) -> Entry | None:
-        """The blocking class or plain queue whose method has the same description."""
-        blocking = entry.name.removeprefix("Async")
-        others = {each.name: each for each in self._entries.values() if each is not entry}
-        names = blocking.replace("Priority", ""), blocking, entry.name.replace("Priority", "")
-        for twin in filter(None, map(others.get, names)):
-            theirs = members(twin, self._entries).get(method.name)
-            if theirs and description(theirs) == description(method):
-                return twin
-        return None
+    def _differences(self, entry: Entry, twin: Entry) -> Iterator[str]:
+        own = self._shown(entry)
+        theirs = self._shown(twin)
+        facts = [f"Like {self._link(twin)}."]
+        if coroutines := [name for name, each in own.items() if "async" in each.labels]:
+            facts.append(f"Coroutines: {_names(coroutines)}.")
+        if lacking := [name for name in theirs if name not in own]:
+            facts.append(f"It lacks {_names(lacking)}.")
+        yield " ".join(facts)
+        yield from self._text(description(entry.source), description(twin.source))
+        if constructor := self._constructor(entry):
+            yield from self._changes(f"class {_path(entry)}", constructor, self._constructor(twin))
+        yield ENTRY_NOTES.get(entry.name, "")
+        yield self._attributes(
+            each
+            for name, each in own.items()
+            if each.is_attribute and not self._is_same_attribute(each, theirs.get(name))
+        )
+        for name, member in own.items():
+            if member.is_function and (found := [*self._changes(name, member, theirs.get(name))]):
+                yield f"### {entry.name}.{name}"
+                yield from found
 
-    def _referral(self, method: griffe.Function, twin: Entry) -> Iterator[str]:
-        """Links to the twin for the description, and for a long list of equal parameters."""
-        name = method.name
-        own = self._declaration(name, method)
-        theirs = self._declaration(name, members(twin, self._entries)[name])
-        if LONG_LIST.findall(own) == LONG_LIST.findall(theirs) and not method.overloads:
-            own = LONG_LIST.sub("(...)", own)
-        yield own
-        yield f"Like {self._link(twin, name)}."
-        kinds = filter(None, (self._entries.get(each.path) for each in types_in(method)))
-        links = [self._link(each) for each in kinds if each.page == self._name and each.name in own]
-        yield f"See {', '.join(dict.fromkeys(links))}." if links else ""
+    def _changes(self, name: str, own: griffe.Object, twin: griffe.Object | None) -> Iterator[str]:
+        """The signature of a function and the parts of its description, as far as they differ."""
+        if twin is None:
+            yield from self._item(name, own)
+            return
+        signature = self._declarations.of(name, own)
+        if _gist(signature) != _gist(self._declarations.of(name, twin)):
+            yield _code(signature)
+        yield from self._text(description(own), description(twin))
 
-    def _can_be_called(self, constructor: griffe.Object) -> bool:
-        """Whether programs can make all arguments that a constructor requires."""
-        assert isinstance(constructor, griffe.Function)
-        required = [each.annotation for each in constructor.parameters if each.default is None]
-        kinds = [definition(getattr(each, "left", each), constructor) for each in required]
-        return all(each is None or each.path in self._entries for each in kinds)
+    def _is_same_attribute(self, own: griffe.Object, twin: griffe.Object | None) -> bool:
+        def gist(each: griffe.Object) -> str:
+            return _gist(self._attribute_type(each) + description(each))
+
+        return twin is not None and gist(own) == gist(twin)
+
+    def _twin(self, entry: Entry) -> Entry | None:
+        if entry.name.startswith("Async"):
+            return self._by_name.get(entry.name.removeprefix("Async"))
+        return self._by_name["Queue"] if entry.name == "PriorityQueue" else None
+
+    def _shown(self, entry: Entry) -> dict[str, griffe.Object]:
+        found = members(entry, self._entries)
+        return {name: each for name, each in found.items() if is_shown(f"{entry.name}.{name}")}
+
+    def _constructor(self, entry: Entry) -> griffe.Function | None:
+        """The constructor, if programs can import the class and make all required arguments."""
+        found = members(entry, self._entries).get("__init__")
+        if not entry.module or not isinstance(found, griffe.Function):
+            return None
+        if imported(entry.source).__base__ is Options:
+            return None
+        required = [each.annotation for each in found.parameters if each.default is None]
+        kinds = [definition(getattr(each, "left", each), found) for each in required]
+        return found if all(each is None or each.path in self._entries for each in kinds) else None
 
     def _bases(self, source: griffe.Class) -> str:
         shown = [each for each in source.mro() if each.path in self._entries]
         further = {up.path for each in shown for up in each.mro()}
         names = [self._link(self._entries[each.path]) for each in shown if each.path not in further]
-        inherited = {up for each in shown for up in _imported(each).__mro__}
+        inherited = {up for each in shown for up in imported(each).__mro__}
         names += [
             f"`{each.__name__}`"
-            for each in _imported(source).__mro__
+            for each in imported(source).__mro__
             if each not in {*inherited, object, dict}
             and each.__module__ in ("builtins", "collections.abc")
         ][:1]
         return f"Inherits from {', '.join(names)}." if names else ""
 
+    def _protocols(self, entry: Entry) -> str:
+        own = members(entry, self._entries)
+        # Some classes define the other kind of `with`, untyped, only to explain the mistake.
+        works = [text for name, text in PROTOCOLS.items() if getattr(own.get(name), "returns", "")]
+        return f"Works with {', '.join(works)}." if works else ""
+
     def _item(self, name: str, source: griffe.Object, summary: str = "") -> Iterator[str]:
-        """A function or an attribute."""
-        text = description(source)
-        yield self._declaration(name, source)
-        yield from _docstring(summary)
-        yield from _docstring(text)
-        words = set(re.findall(r"\w+", text))
-        named = [self._entries.get(each.path) for each in types_in(source)]
-        named += [e for e in self._entries.values() if e.name in words and _is_error(e.source)]
-        if links := dict.fromkeys(self._link(each) for each in named if each):
-            yield f"See {', '.join(links)}."
+        """A function, or an attribute of a module."""
+        yield _code(self._declarations.of(name, source))
+        yield from self._text(summary)
+        yield from self._text(description(source))
+        kinds = [each for each in self._types(source) if each.name not in self._linked_types]
+        self._linked_types |= {each.name for each in kinds if each.name in FREQUENT}
+        yield f"See {', '.join(map(self._link, kinds))}." if kinds else ""
 
-    def _declaration(self, name: str, source: griffe.Object) -> str:
-        if isinstance(source, griffe.Function):
-            variants = source.overloads or [source]
-            return _code("\n".join(self._signature(name, each) for each in variants))
-        return _code(self._attribute(name, source)) if isinstance(source, griffe.Attribute) else ""
+    def _attributes(self, attributes: Iterable[griffe.Object]) -> str:
+        """A list of a class's attributes, whose description above may already explain some."""
+        lines = []
+        for each in attributes:
+            assert isinstance(each, griffe.Attribute)
+            kind = f"`{self._attribute_type(each)}`"
+            if entries := self._types(each):
+                kind = f"[{kind}]({self._target(entries[0])})"
+            if each.value is not None and not each.source.startswith("self."):
+                kind += f", default `{default(each.value, each)}`"
+            text = " ".join(self._with_links(description(each)).split())
+            lines.append(f"- `{each.name}` ({kind})" + (text and f": {text}"))
+        return "\n".join(lines)
 
-    def _attribute(self, name: str, source: griffe.Attribute) -> str:
-        if is_global(source):
-            return f"{name} = {self._type(source.value, source)}"
-        has_default = source.value is not None and not source.source.startswith("self.")
-        default = f" = {_default(source.value, source)}" if has_default else ""
-        kind = type_of(source)
-        return f"{name}: {self._type(kind, source)}{default}" if kind else name
+    def _attribute_type(self, attribute: griffe.Object) -> str:
+        assert isinstance(attribute, griffe.Attribute)
+        kind = type_of(attribute)
+        return self._declarations.type(kind, attribute) if kind else ""
 
-    def _signature(self, name: str, source: griffe.Function) -> str:
-        if any(each.callable_path == "pytest.fixture" for each in source.decorators):
-            assert isinstance(source.returns, griffe.ExprSubscript)
-            return f"{source.name}: {source.returns.slice}"
-        parts = list(self._parameters(source))
-        marks = "".join(f"@{each}\n" for each in source.labels & {"classmethod", "staticmethod"})
-        head = f"async {name}(" if "async" in source.labels else f"{name}("
-        tail = ")" if source.name == "__init__" else f") -> {self._type(source.returns, source)}"
-        if len(line := head + ", ".join(parts) + tail) <= WIDTH:
-            return marks + line
-        return marks + "\n".join([head, *(f"    {each}," for each in parts), tail])
+    def _types(self, source: griffe.Object) -> list[Entry]:
+        """The entries that a signature names, except the class that has it."""
+        paths = dict.fromkeys(each.path for each in types_in(source) if each is not source.parent)
+        return [self._entries[path] for path in paths if path in self._entries]
 
-    def _parameters(self, source: griffe.Function) -> Iterator[str]:
-        kinds, starred = griffe.ParameterKind, False
-        for each in source.parameters:
-            if each.name in ("self", "cls"):
-                continue
-            text = f"{each.name}: {self._type(each.annotation, source)}"
-            if each.kind is kinds.keyword_only and not starred:
-                yield "*"
-            starred = each.kind in (kinds.keyword_only, kinds.var_positional)
-            if each.kind in (kinds.var_positional, kinds.var_keyword):
-                yield f"*{text}" if starred else f"**{text}"
-            elif each.default is None:
-                yield text
-            else:
-                real = each.default
-                if real == "..." and source.parent:  # an overload leaves it to the implementation
-                    real = source.parent[source.name].parameters[each.name].default
-                yield f"{text} = {_default(real, source)}"
+    def _text(self, docstring: str, known: str = "") -> Iterator[str]:
+        """The paragraphs and lists of a docstring, without those that `known` has too."""
+        skipped = {_gist(each) for _, parts in _sections(known) for each in parts}
+        for title, parts in _sections(docstring):
+            new = [each for each in parts if _gist(each) not in skipped and each not in OBVIOUS]
+            if not title:
+                yield from map(self._with_links, new)
+            elif new:
+                yield "\n".join([f"{title}:\n", *map(self._with_links, new)])
 
-    def _type(self, written: Any, user: griffe.Object) -> str:
-        """An annotation, with public names in place of the source's."""
+    def _with_links(self, text: str) -> str:
+        """The text with a link at the first mention of each error."""
+        if "```" in text:
+            return text
+        for error in self._errors:
+            mention = rf"`{error.name}`|(?<![\w.`]){error.name}(?![\w`])"
+            text = re.sub(mention, self._link(error), text, count=1)
+        return text
 
-        def public(name: re.Match[str]) -> str:
-            found = definition(name[0], user)
-            entry = found and self._entries.get(found.path)
-            return entry.name if entry else name[0].removeprefix("builtins.")
+    def _link(self, entry: Entry) -> str:
+        return f"[`{entry.name}`]({self._target(entry)})"
 
-        return DOTTED_NAME.sub(public, str(written or "Any"))
-
-    def _link(self, entry: Entry, member: str = "") -> str:
+    def _target(self, entry: Entry) -> str:
         page = "" if entry.page == self._name else entry.page
-        name = f"{entry.name}.{member}" if member else entry.name
-        return f"[`{name}`]({page}#{entry.name.lower()}{member})"
+        return f"{page}#{entry.name.lower()}"
 
 
-def _notes(name: str) -> str:
-    """An entry's notes; an asyncio entry without its own links to those of its blocking twin."""
-    twin = name.removeprefix("Async")
-    if name in ENTRY_NOTES or twin not in ENTRY_NOTES:
-        return ENTRY_NOTES.get(name, "")
-    page = "" if twin == "Transport" else "client.md"
-    link = f"[`{twin}`]({page}#{twin.lower().replace('.', '')})"
-    example = f"{link} has an example for blocking code." if "```" in ENTRY_NOTES[twin] else ""
-    return " ".join(filter(None, [example, *re.findall(r"Guide: .*", ENTRY_NOTES[twin])]))
+def _path(entry: Entry) -> str:
+    return f"{entry.module}.{entry.name}".lstrip(".")
 
 
-def _imported(source: griffe.Object) -> Any:
-    return getattr(import_module(source.module.path), source.name)
+def _names(names: list[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def _gist(text: str) -> str:
+    """A text without its layout, and without what always differs under asyncio."""
+    plain = re.sub(r"\btask\b", "thread", ASYNC_WORDS.sub("", text))
+    plain = re.sub(r"Awaitable\[(\w+)\]", r"\1", plain)
+    plain = re.sub(r"-> AwaitableContext\[(.*)\]", r"-> \1", plain)
+    return re.sub(r"\s", "", plain).replace(",)", ")")
+
+
+def _status(kind: type) -> str:
+    """The gRPC code of a client's error if its base has another, and its own text."""
+    if not issubclass(kind, EtcdError) or kind is EtcdError:
+        return ""
+    base = next(each for each in kind.__bases__ if issubclass(each, EtcdError))
+    facts = []
+    if kind.default_code != base.default_code:
+        facts.append(f"Code: `{kind.default_code.name}`.")
+    if vars(kind).get("text"):
+        facts.append(f"Text: `{kind.text}`.")
+    return " ".join(facts)
 
 
 def _is_error(source: griffe.Object) -> bool:
-    return source.is_class and issubclass(_imported(source), Exception)
-
-
-def _is_typed(function: Any) -> bool:
-    return function.returns is not None
-
-
-def _default(written: object, user: griffe.Object) -> str:
-    """A default, with the value in place of a private constant."""
-    if isinstance(written, griffe.ExprCall) and written.canonical_name == "field":
-        given = {a.name: a.value for a in written.arguments if isinstance(a, griffe.ExprKeyword)}
-        written = given.get("default", "...")
-    if (found := definition(written, user)) and is_global(found):
-        value = _imported(found)
-        return repr(value) if isinstance(value, str | bytes | float | int) else "..."
-    return str(written)
+    return source.is_class and issubclass(imported(source), Exception)
 
 
 def _code(text: str) -> str:
@@ -269,34 +298,17 @@ def _code(text: str) -> str:
     return f"```py\n{text}\n```"
 
 
-def _docstring(text: str) -> Iterator[str]:
-    for section in griffe.parse_google(griffe.Docstring(text), warnings=False):
+def _sections(docstring: str) -> Iterator[tuple[str, list[str]]]:
+    """Paragraphs without a title, and the items of each list under its title."""
+    for section in griffe.parse_google(griffe.Docstring(docstring), warnings=False):
         if isinstance(section, griffe.DocstringSectionText):
-            yield section.value.replace("```python", "```py")
-        elif isinstance(section, griffe.DocstringSectionRaises):
-            yield _list("Raises", [(each.annotation, each.description) for each in section.value])
-        else:
-            title = section.kind.value.capitalize()
-            yield _list(title, [(each.name, each.description) for each in section.value])
-
-
-def _list(title: str, items: list[tuple[Any, str]]) -> str:
-    lines = (f"- `{name}`: {' '.join(text.split())}" for name, text in items)
-    return "\n".join([f"{title}:\n", *lines])
-
-
-def _options(kind: type[Options], source: griffe.Class) -> Iterator[tuple[str, ...]]:
-    for field in fields(kind):
-        option = OPTIONS[field.name.replace("_", "-")]
-        written = source[field.name].annotation
-        alias: Any = definition(written, source)
-        held = alias.value.slice.elements[0] if alias and alias.is_attribute else written
-        is_plain = isinstance(option.default, str | int | float | None) or option.default == ()
-        default = option.default if is_plain else option.kind.show(option.default)
-        types = " or ".join(f"`{each}`" for each in str(held).split(" | "))
-        meaning = prose(option.help + NOTES.get(option.flag, ""))
-        meaning = re.sub(r"--(\w[\w-]*)", lambda flag: f"`{flag[1].replace('-', '_')}`", meaning)
-        yield f"`{field.name}`", types, f"`{default!r}`", meaning
+            yield "", section.value.replace("```python", "```py").split("\n\n")
+            continue
+        items = []
+        for each in section.value:
+            name = each.annotation if isinstance(each, griffe.DocstringRaise) else each.name
+            items.append(f"- `{name}`: {' '.join(each.description.split())}")
+        yield section.kind.value.capitalize(), items
 
 
 def _examples() -> Iterator[str]:

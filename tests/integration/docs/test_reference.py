@@ -14,6 +14,7 @@ from tests.harness.public_names import members_of, public_objects
 from tests.integration.docs.samples import ROOT
 
 TEXTS = {name: (ROOT / "docs/reference" / name).read_text() for name in PAGES}
+OPTIONS = (ROOT / "docs/reference/flags.md").read_text()
 SECTIONS = {
     section.partition("\n")[0]: section.partition("\n\n")[2]
     for text in TEXTS.values()
@@ -22,10 +23,14 @@ SECTIONS = {
 
 
 def has_member(owner: str, name: str) -> bool:
-    """As a heading or an option's row, there or at a base that the entry links to."""
-    bases = re.findall(r"\[`(\w+)`", "".join(re.findall("Inherits from .*", SECTIONS[owner])))
-    is_own = f"{owner}.{name}" in SECTIONS or f"\n| `{name}` | `" in SECTIONS[owner]
-    return is_own or any(has_member(base, name) for base in bases)
+    """As a heading or an item of a list: there, or at a base or twin that the entry links to."""
+    section = SECTIONS[owner]
+    if f"`{name}`" in "".join(re.findall("It lacks .*", section)):
+        return False
+    related = re.findall(r"\[`(\w+)`", "".join(re.findall("(?:Inherits from|^Like) .*", section)))
+    is_own = f"{owner}.{name}" in SECTIONS or f"\n- `{name}` (" in section
+    is_option = "](flags.md#" in section and f", `{name}: " in OPTIONS
+    return is_own or is_option or any(has_member(each, name) for each in related)
 
 
 def test_the_generated_reference_pages_are_up_to_date() -> None:
@@ -44,10 +49,16 @@ def test_every_public_python_name_is_in_the_api_reference() -> None:
 
 def test_every_api_reference_entry_has_a_type_and_a_description() -> None:
     """Mend a failure in the source. An alias needs no description."""
-    untyped = re.compile(r"```py\n\w+\n```")
     bare = re.compile(r"```py\n(?!\w+ = )[^`]+```\s*(See \[.*\s*)?\Z")
-    assert [name for name, text in SECTIONS.items() if untyped.match(text)] == []
     assert [name for name, text in SECTIONS.items() if bare.match(text)] == []
+    wrong = []
+    for owner, text in SECTIONS.items():
+        for name, rest in re.findall(r"^- `(\w+)` (\(.*)", text, re.MULTILINE):
+            # The description of a class may explain an attribute.
+            is_described = "): " in rest or text.count(f"`{name}`") > 1
+            if not is_described or rest.startswith("(``"):
+                wrong.append(f"{owner}.{name}")
+    assert wrong == []
 
 
 def test_the_api_reference_includes_every_hand_written_example_and_guide_link() -> None:
@@ -63,22 +74,28 @@ def test_no_api_reference_page_has_two_headings_with_the_same_anchor(page: str) 
 @pytest.mark.parametrize(
     ("name", "part"),
     [
-        ("Client", "timeout: Duration = 10.0"),
+        ("Client", "timeout=10.0"),
+        ("Client", "sync_interval: Duration | None = None"),
         ("Client.range", "[`RangeOptions`](#rangeoptions)"),
-        ("Client.mirror", "max_bytes: int = 67108864"),
-        ("AsyncClient.lock", "-> AsyncLock"),
-        (
-            "AsyncClient.queue",
-            "Like [`Client.queue`](client.md#clientqueue).\n\nSee [`AsyncQueue`]",
-        ),
-        ("AsyncClient.get", "async get(...) -> KeyValue | None"),
-        ("PriorityQueue.claim", "[`Queue.claim`](#queueclaim)"),
+        ("Client.mirror", "max_bytes=67108864"),
+        ("Client.lock", "lease: Lease | None = None"),
+        ("AsyncClient", "Like [`Client`](client.md#client). Coroutines: `close`, "),
+        ("AsyncClient.watch", "-> AsyncAwaitableWatch"),
+        ("AsyncClient.mirror", "is called on the loop"),
+        ("AsyncTerm", "It lacks `sleep`."),
+        ("AsyncLease", "- `lost` (`asyncio.Event`)"),
+        ("PriorityQueue", "Like [`Queue`](#queue)."),
         ("PriorityQueue.put", "priority: int"),
-        ("AsyncLease.lost", "lost: asyncio.Event"),
         ("Lock.acquire", "[`SessionExpired`](errors.md#sessionexpired)"),
-        ("AsyncLock", "Guide: [Locks](../coordination.md#locks)"),
-        ("AddressOptions", "| `max_txn_ops` | `int` | `128` |"),
+        ("Lock", "Guide: [Locks](../coordination.md#locks)"),
+        ("TLS", "- `verify` (`bool`, default `True`)"),
+        ("DeadlineExceeded", "Code: `DEADLINE_EXCEEDED`."),
+        ("AddressOptions", "(flags.md#addresses-and-limits)"),
     ],
 )
 def test_api_reference_entries_show_types_defaults_and_exceptions(name: str, part: str) -> None:
     assert part in SECTIONS[name]
+
+
+def test_the_asyncio_page_leaves_out_a_method_that_differs_only_by_await() -> None:
+    assert "AsyncClient.get" not in SECTIONS

@@ -31,6 +31,15 @@ def test_the_generated_command_summaries_match_the_current_command_definitions()
     assert SUMMARIES == COMMANDS, "run `make generate`"
 
 
+def test_a_server_option_is_named_as_flag_variable_and_argument() -> None:
+    page = (REFERENCE / "flags.md").read_text()
+    assert "- `--max-txn-ops`, `ETCD_MAX_TXN_OPS`, `max_txn_ops: int` (`128`): " in page
+
+
+def test_the_help_of_a_flag_without_a_default_shows_none() -> None:
+    assert "--bump-revision=\t" in cli("snapshot", "restore", "--help")[0]
+
+
 def test_every_flag_is_on_a_reference_page() -> None:
     page = (REFERENCE / "flags.md").read_text()
     assert [flag for flag in FLAGS if f"`--{flag}`" not in page] == []
