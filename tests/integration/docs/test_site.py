@@ -27,7 +27,7 @@ def test_the_documentation_site_builds_with_its_reference_pages_links_and_anchor
     assert "serve_cluster" in (site / "reference" / "embedding.html").read_text()
     assert 'href="compatibility.html#file-formats"' in (site / "changelog.html").read_text()
     assert '<span class="flag">--endpoints</span>' in (site / "cli.html").read_text()
-    assert 'id="when-the-leader-fails"' in (site / "operating.html").read_text()
+    assert 'id="failover"' in (site / "operating.html").read_text()
 
 
 @pytest.fixture(scope="module")
