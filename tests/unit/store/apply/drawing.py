@@ -117,6 +117,11 @@ class Drawer:
             if command is Command.TXN and self.rng.random() < 0.4:
                 write.pick, request = self.one(1, 2), rpc.TxnRequest(**CLAIM)
                 write.max_bytes = self.one(0, 1, 100)
+                if self.one(True, False):
+                    finished = self.one(*KEYS)
+                    request.compare.add(key=finished, result=rpc.Compare.GREATER, version=0)
+                    request.success.append(delete_op(finished))
+                    write.deletions = 1
             write.refuse_holders = bool(write.pick)  # members clear it, and applying ignores it
             write.spare_room = command is Command.TXN and self.one(True, False)
             free = [each for each in LEASES if each not in self.applier.lessor.leases]
