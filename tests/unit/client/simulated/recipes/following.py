@@ -107,7 +107,13 @@ class Configuring(Following):
             actor.client.txn().then(put("f/a", str(number)), put("f/b", str(other))).commit
         )
 
-    async def round(self, actor):
+    async def rush(self, actor):
+        """Updates take turns, so those of a whole burst would pass their timeout on a slow link."""
+        await self.round(actor, update_share=0.02)
+        if actor in self.open:
+            self.open.pop(actor).close()
+
+    async def round(self, actor, update_share=0.3):
         try:
             if actor not in self.open:
                 make = partial(self.make, actor, "f/", Pair, timeout=self.timeout())
@@ -117,7 +123,7 @@ class Configuring(Following):
             return
         settings = self.open[actor]
         require(settings.value.a in self._valid, f"{actor.name} has {settings.value}")
-        if self.rng.random() < 0.3:
+        if self.rng.random() < update_share:
             self._valid.add(number := self.rng.getrandbits(16))
             await actor.call(partial(settings.update, a=number, b=number))
 
