@@ -51,6 +51,8 @@ def test_force_new_cluster_on_a_copied_data_directory_leaves_the_original_cluste
     release = old and released(LAST, site.home / "old")
     for host in site if old == "cluster" else ():
         host.kind = release
+    for host in site if old == "clone" else ():
+        host.flags += ("--hold-level",)  # or the last release could not read the copy
     site.found()
     ids = set(site.member_list(site["n1"]))
     with clone_of(site, site["n3"]) as clone:

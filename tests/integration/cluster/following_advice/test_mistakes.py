@@ -451,7 +451,8 @@ def a_new_address_and_neither_step(site, hear):
 
 @mistake("replacing", JOIN, "")
 def a_needless_member_remove(site, _):
-    _, old = lose(site)
+    host, old = lose(site)
+    host.wipe()  # with its old data, a removed member would stay out
     site.ctl(f"member remove {old:x}")
 
 
