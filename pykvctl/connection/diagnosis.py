@@ -105,7 +105,10 @@ def _probe(
     if not member.clientURLs:
         return f"{name} ({visible(', '.join(member.peerURLs))}) was never started"
     reasons = []
-    for endpoint in endpoints_of(client, listed, member):
+    # Ask the list's source over the open connection: that is faster, and from behind a tunnel or
+    # NAT its advertised URL leads nowhere.
+    is_source = listed.header.member_id == member.ID
+    for endpoint in client.endpoints if is_source else endpoints_of(client, listed, member):
         try:
             if endpoint.remote:
                 return remote_status(client, endpoint, _left(deadline))

@@ -44,7 +44,7 @@ class Member:
         cluster.deadlines.append(cluster.now + timeout_s)
         if method is MEMBER_LIST:
             cluster.now += cluster.list_takes
-            return rpc.MemberListResponse(members=MEMBERS)
+            return rpc.MemberListResponse(header={"member_id": 1}, members=MEMBERS)
         if self.endpoints[0].text not in cluster.responding:
             raise TIMED_OUT
         return rpc.StatusResponse()
@@ -57,6 +57,14 @@ def test_the_members_get_only_the_time_that_their_list_has_left(monkeypatch):
     )
     assert len(cluster.deadlines) == 3
     assert max(cluster.deadlines) <= 1
+
+
+def test_a_member_behind_a_tunnel_is_asked_there_and_not_at_its_advertised_url(monkeypatch):
+    cluster = Cluster(monkeypatch, responding=["tunnel:2379"])
+    cluster.endpoints = parse_endpoints(["tunnel:2379"])
+    found = diagnosis.find_out(cluster, DIAGNOSIS_S)
+    assert found.text == "no leader: 1 of 2 members answers; no answer from n2 (n2:2379): timed out"
+    assert found.source == "n1"
 
 
 def test_a_link_that_is_too_slow_for_the_search_does_not_pass_for_a_lost_leader(monkeypatch):
