@@ -8,11 +8,13 @@ A test compares the pages with this output, so that they are always those of the
 import io
 import json
 import re
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import fields
 from inspect import formatannotation
+from itertools import chain
 from pathlib import Path
-from typing import get_args
+from typing import Annotated, get_args, get_origin
 
 from pykvctl.commands import ROOT
 from pykvctl.dispatch import run
@@ -32,14 +34,16 @@ GENERATED = "<!-- Written by `make generate`; do not edit. -->"
 NOTES = dict.fromkeys(NO_EFFECT, " No effect.") | dict.fromkeys(REFUSED, " Refused.")
 #: The type of each attribute of `Config`.
 TYPES = {field.name: field.type for field in fields(Config)}
+#: A flag that so many commands describe in the same words is described once.
+SHARED_FROM = 3
 #: A flag in the help of pykvctl: its names, the default of a switch or of another flag, its text.
 HELP_ROW = re.compile(r"^ +((?:-\w, )?--[\w-]+)(?:\[=(\w+)\]|=(.*?))\t+(.*)$", re.MULTILINE)
 
 
 def listing(names: str, default: str, text: str) -> str:
-    """A flag as an item of a list. A switch that is off by default shows no default."""
+    """A flag as an item of a list, with its default unless that is empty, 0 or off."""
     default = default.strip('"[]')
-    shown = "" if default in ("", "false") else f" (`{default}`)"
+    shown = "" if default in ("", "0", "0s", "false") else f" (`{default}`)"
     return f"- `{names}`{shown}: {prose(text)}"
 
 
@@ -48,16 +52,22 @@ def prose(text: str) -> str:
     return re.sub(r"([<*])", r"\\\1", text).replace(r"\<", "&lt;")
 
 
+def type_name(annotation: object) -> str:
+    """The type that a field of `Config` holds, without the names of modules."""
+    held = get_args(annotation)[0] if get_origin(annotation) is Annotated else annotation
+    return re.sub(r"\w+\.(?=\w)", "", formatannotation(held))
+
+
 def server_option(option: config_options.Option) -> str:
     """An option of the server as an item of a list, with all its names."""
     field = option.flag.replace("-", "_")
-    names = f"--{option.flag}`, `{config_options.variable_of(option.flag)}"
+    names = [f"--{option.flag}"]
+    if option.flag != "version":
+        names.append(config_options.variable_of(option.flag))
     if field in TYPES:
-        held = get_args(TYPES[field])[0] if hasattr(TYPES[field], "__metadata__") else TYPES[field]
-        kind = re.sub(r"\w+\.(?=\w)", "", formatannotation(held))
-        names += f"`, `{field}: {kind}"
+        names.append(f"{field}: {type_name(TYPES[field])}")
     text = option.help + NOTES.get(option.flag, "")
-    return listing(names, option.kind.show(option.default), text)
+    return listing("`, `".join(names), option.kind.show(option.default), text)
 
 
 def server_flags() -> Iterator[str]:
@@ -67,7 +77,7 @@ def server_flags() -> Iterator[str]:
         "These are the options of `pykvd` and `pykvd discovery`; the proxies' flags come last. "
         "Each is named as flag, as variable, and as argument of "
         "[`pykvd.Config`](configuration.md) with the type of its attribute. The default is in "
-        "parentheses; without one it is empty, or off."
+        "parentheses; without one it is empty, 0 or off."
     )
     yield (
         "Sizes in bytes take units, as in `8GB` or `64MiB`. "
@@ -94,15 +104,13 @@ def server_flags() -> Iterator[str]:
         )
 
 
-def help_flags(*command: str) -> str:
-    """A list of the flags that the help of a command of pykvctl lists as its own."""
+def help_flags(*command: str) -> list[str]:
+    """The list items for the flags that the help of a command of pykvctl lists as its own."""
     out = io.BytesIO()
     run([*command, "--help"], Streams(io.BytesIO(), out, io.BytesIO()), {})
     own = out.getvalue().decode().partition("\nOPTIONS:")[2].partition("\nGLOBAL OPTIONS:")[0]
     found = HELP_ROW.findall(own)
-    return "\n".join(
-        listing(n, on or default, text) for n, on, default, text in found if n != "-h, --help"
-    )
+    return [listing(n, on or default, text) for n, on, default, text in found if n != "-h, --help"]
 
 
 def commands() -> Iterator[str]:
@@ -110,20 +118,28 @@ def commands() -> Iterator[str]:
     yield "# Commands"
     yield (
         "These are all commands of `pykvctl`. [Command line](../cli.md) shows them at work. A "
-        "flag's default is in parentheses; without one it is empty, or off."
+        "flag's default is in parentheses; without one it is empty, 0 or off."
     )
     yield "## Flags of all commands"
     yield "Each has a variable: `--endpoints` is `ETCDCTL_ENDPOINTS`."
-    yield help_flags()
+    yield "\n".join(help_flags())
     summaries = dict(leaves(ROOT))
+    flags = {name: help_flags(*name.split()) for name in summaries}
+    uses = Counter(chain.from_iterable(flags.values()))
+    shared = [item for item, count in sorted(uses.items()) if count >= SHARED_FROM]
+    yield "## Shared flags"
+    yield "\n".join(shared)
     for topic in TOPICS:
         yield f"## {topic}"
         for name in sorted(name for name in summaries if CATALOG[name].topic == topic):
             yield f"### {name}"
             yield prose(summaries[name])
-            yield f"    {CATALOG[name].example}"
-            if flags := help_flags(*name.split()):
-                yield flags
+            if CATALOG[name].example != f"pykvctl {name}":
+                yield f"    {CATALOG[name].example}"
+            if own := [item for item in flags[name] if item not in shared]:
+                yield "\n".join(own)
+            if names := [item.split("`")[1] for item in flags[name] if item in shared]:
+                yield "[Shared](#shared-flags): " + ", ".join(f"`{each}`" for each in names) + "."
 
 
 def pages() -> dict[Path, str]:

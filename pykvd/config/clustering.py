@@ -97,7 +97,7 @@ class ClusterOptions(Options):
         False,
         BOOL,
         "Restart as a single-member cluster from the local data. Ignored if the last start also "
-        "had this flag and another member responds or is unreachable.",
+        "had this flag.",
     )
 
 

@@ -26,8 +26,8 @@ COMMON_TYPES = {
 CALL_PAGES = ("client.md", "asyncio.md", "transactions.md")
 
 _CALLS = """\
-[Client](../client.md) is the guide. A signature leaves out a type that the default shows, or that
-this table has. These arguments mean the same in every call:
+[Client](../client.md) is the guide. A signature leaves out the result None, and a type that the
+default or this table shows. These arguments mean the same in every call:
 
 | argument | meaning |
 | --- | --- |

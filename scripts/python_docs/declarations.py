@@ -47,7 +47,8 @@ class Declarations:
         parts = list(self._parameters(source))
         marks = "".join(f"@{each}\n" for each in source.labels & {"classmethod", "staticmethod"})
         head = f"async {name}(" if "async" in source.labels else f"{name}("
-        tail = ")" if source.name == "__init__" else f") -> {self.type(source.returns, source)}"
+        returns = self.type(source.returns, source)
+        tail = ")" if returns == "None" else f") -> {returns}"
         if len(line := head + ", ".join(parts) + tail) <= WIDTH:
             return marks + line
         return marks + "\n".join([head, *(f"    {each}," for each in parts), tail])

@@ -93,6 +93,9 @@ class _Writer:
 
     def _class(self, entry: Entry, source: griffe.Class) -> Iterator[str]:
         kind = imported(source)
+        if kind.__base__ is Options:
+            yield _options(entry, kind)
+            return
         own = self._shown(entry)
         constructor = self._constructor(entry)
         if constructor and is_dataclass(kind):
@@ -108,11 +111,6 @@ class _Writer:
             yield from self._text(description(source))
         yield " ".join(filter(None, [self._bases(source), self._protocols(entry), _status(kind)]))
         yield ENTRY_NOTES.get(entry.name, "")
-        if kind.__base__ is Options:
-            title = next(name for name, each in GROUPS.items() if each == tuple(options_of(kind)))
-            anchor = re.sub(r"[()]", "", title.lower()).replace(" ", "-")
-            yield f"See [{title}](flags.md#{anchor})."
-            return
         if issubclass(kind, EtcdError) and kind is not EtcdError:
             own = {name: each for name, each in own.items() if name not in vars(EtcdError)}
         yield self._attributes(each for each in own.values() if each.is_attribute)
@@ -174,8 +172,6 @@ class _Writer:
         """The constructor, if programs can import the class and make all required arguments."""
         found = members(entry, self._entries).get("__init__")
         if not entry.module or not isinstance(found, griffe.Function):
-            return None
-        if imported(entry.source).__base__ is Options:
             return None
         required = [each.annotation for each in found.parameters if each.default is None]
         kinds = [definition(getattr(each, "left", each), found) for each in required]
@@ -264,6 +260,13 @@ def _path(entry: Entry) -> str:
     return f"{entry.module}.{entry.name}".lstrip(".")
 
 
+def _options(entry: Entry, kind: type[Options]) -> str:
+    """A link from a base of `Config` to its options."""
+    title = next(name for name, each in GROUPS.items() if each == tuple(options_of(kind)))
+    anchor = re.sub(r"[()]", "", title.lower()).replace(" ", "-")
+    return f"`{_path(entry)}` has the options under [{title}](flags.md#{anchor})."
+
+
 def _names(names: list[str]) -> str:
     return ", ".join(f"`{name}`" for name in names)
 
@@ -294,6 +297,8 @@ def _is_error(source: griffe.Object) -> bool:
 
 
 def _code(text: str) -> str:
+    if "\n" not in text:
+        return f"`{text}`"
     # Not `python`: the tests would run the block.
     return f"```py\n{text}\n```"
 

@@ -487,7 +487,7 @@ class MirrorView(Mapping[str, V]):
 
     @property
     def revision(self) -> int:
-        """The revision as of which the copy is complete; lower than before after a restore."""
+        """The revision as of which the copy is complete; lower than before after a rollback."""
         return self._replica.revision
 
     @property

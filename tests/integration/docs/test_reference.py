@@ -49,7 +49,7 @@ def test_every_public_python_name_is_in_the_api_reference() -> None:
 
 def test_every_api_reference_entry_has_a_type_and_a_description() -> None:
     """Mend a failure in the source. An alias needs no description."""
-    bare = re.compile(r"```py\n(?!\w+ = )[^`]+```\s*(See \[.*\s*)?\Z")
+    bare = re.compile(r"(```py\n[^`]+```|`(?!\w+ = )[^`]+`)\s*(See \[.*\s*)?\Z")
     assert [name for name, text in SECTIONS.items() if bare.match(text)] == []
     wrong = []
     for owner, text in SECTIONS.items():
