@@ -2,8 +2,6 @@
 
 from collections.abc import Iterable, Iterator
 
-import webencodings
-
 
 def decode_text(chunks: Iterable[bytes]) -> Iterator[str]:
     """Decode a file piece by piece: as UTF-8, or as its byte order mark says, without that mark.
@@ -11,6 +9,8 @@ def decode_text(chunks: Iterable[bytes]) -> Iterator[str]:
     A byte that is not UTF-8 becomes a lone surrogate, so that each reader can keep or refuse it.
     Raises UnicodeDecodeError for broken UTF-16.
     """
+    import webencodings  # noqa: PLC0415 - most clients and commands read no file
+
     pieces, _ = webencodings.iter_decode(chunks, "utf-8", errors="surrogateescape")
     return pieces
 

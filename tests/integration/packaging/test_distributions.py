@@ -17,6 +17,7 @@ from pathlib import Path
 import click
 import google.protobuf
 import pytest
+import webencodings
 
 import pykvd
 from pykvd.common.version import VERSION
@@ -125,10 +126,10 @@ def test_a_script_can_put_and_get_with_the_installed_package_without_warnings(
     assert printed == "b'v'\nb'v'\n"
 
 
-def test_the_client_only_wheel_can_put_and_get_with_protobuf_as_its_sole_dependency(
+def test_the_client_only_wheel_can_put_and_get_with_only_its_two_dependencies(
     tmp_path: Path, tmp_path_factory
 ) -> None:
-    """The wheel from the sdist of packaging/client, beside nothing but `google.protobuf`."""
+    """The wheel from the sdist of packaging/client, beside nothing but what it depends on."""
     for name in ("pykvd", "pykvctl"):
         shutil.copytree(ROOT / name, tmp_path / name, ignore=shutil.ignore_patterns("__pycache__"))
     source = shutil.copytree(ROOT / "packaging" / "client", tmp_path / "packaging" / "client")
@@ -144,11 +145,19 @@ def test_the_client_only_wheel_can_put_and_get_with_protobuf_as_its_sole_depende
     with zipfile.ZipFile(wheel) as archive:
         assert set(archive.namelist()) == names
         archive.extractall(site)
+    metadata = next(site.glob("*.dist-info/METADATA")).read_text()
+    assert re.findall(r"(?m)^Requires-Dist: (\w+)[^;\n]*$", metadata) == [
+        "protobuf",
+        "webencodings",
+    ]
     (site / "google").symlink_to(Path(google.protobuf.__file__).parents[1])
+    (site / "webencodings").symlink_to(Path(webencodings.__file__).parent)
     program = f"""
 import sys
 sys.path.insert(0, {str(site)!r})
 import pykvd
+from pykvd.common.certificates import pem
+assert pem.read_file(pykvd.__file__)
 with pykvd.Client(sys.argv[1]) as client:
     client.put("k", "v")
     print(client.get("k").value, pykvd.__file__)
