@@ -63,15 +63,19 @@ class Worker(Generic[L]):
         self._session = session
         self.turn = self._new_turn()
         """The turn that has a job, or else waits for the next one."""
+        self._ending: JobTurn[L] | None = None
+        """The previous turn, until it has released its job."""
 
     @property
     def acquired(self) -> bool:
-        """Whether the worker has an item."""
-        return self.turn.claim.has_item or self.turn.claim.is_ahead
+        """Whether the worker has an item, or has not finished releasing one."""
+        return self.turn.claim.has_item or self.turn.claim.is_ahead or self._ending is not None
 
     def abandon(self) -> Plan[None]:
         """Give up the item, without an outcome."""
-        return self.turn.abandon()
+        if self._ending:
+            yield from self._ending.abandon()
+        yield from self.turn.abandon()
 
     def begin(self) -> Plan[None]:
         """Wait for an item; there is none after a stop or a transient error."""
@@ -81,9 +85,9 @@ class Worker(Generic[L]):
 
     def end(self, failure: BaseException | None) -> Plan[None]:
         """End the present job; after a success the worker may have its next item at once."""
-        ended = self.turn
-        self.turn = self._new_turn()
-        yield from ended.end(failure, self.turn.claim)
+        self._ending, self.turn = self.turn, self._new_turn()
+        yield from self._ending.end(failure, self.turn.claim)
+        self._ending = None
         if self.turn.claim.is_ahead:
             yield from self.begin()
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import logging
 import os
 import socket
 import threading
@@ -11,6 +12,7 @@ from functools import partial
 import pytest
 
 from pykvd.client import errors, put
+from tests.unit.client.simulated.actors import Interrupt
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.world import MEMBERS
 from tests.unit.client.virtual_runs import as_actor, at_level, running, work
@@ -145,6 +147,25 @@ def test_a_worker_that_ends_while_it_finishes_a_job_leaves_the_next_job_its_atte
         await asyncio.wait([working])
         await asyncio.sleep(5 * latency)
         assert await work(queue, attempts=1, blocking=False) == (b"next", 1)
+
+
+@both_clients
+def test_an_exception_while_a_jobs_failure_is_logged_frees_the_job(kind, monkeypatch):
+    world = at_level(6)
+
+    def interrupt(_record):
+        raise Interrupt
+
+    async def scenario(actor):
+        async def handler(_):
+            raise KeyError
+
+        with pytest.raises(Interrupt):
+            await work_for(world, actor, 10, handler, attempts=2)
+        assert not world.store.leases
+
+    monkeypatch.setattr(logging.getLogger("pykvd.jobs"), "filters", [interrupt])
+    as_actor(world, kind, scenario)
 
 
 @both_clients
