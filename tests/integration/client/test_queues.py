@@ -13,9 +13,11 @@ from pykvd.client import PermissionDenied, delete, put, value
 from pykvd.client.core import methods
 from pykvd.client.core.identity import Extension
 from pykvd.client.errors import InvalidArgument
+from pykvd.common.etcd.queue_keys import FREE_ITEMS
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
-from tests.harness import running
+from tests.harness import Client, WatchStream, running
+from tests.harness.methods import HASH
 from tests.harness.releases import released
 
 
@@ -302,3 +304,27 @@ def test_a_deleted_delayed_queue_job_restored_by_undo_is_available_at_once(clien
     counts = queue.counts()
     assert (counts.waiting, counts.claimed, counts.delayed) == (1, 0, 0)
     assert queue.cancel(key)
+
+
+def test_an_idle_worker_is_woken_when_its_member_installs_a_snapshot():
+    config = pykvd.Config(snapshot_count=10, snapshot_catchup_entries=2)
+    idle = rpc.WatchCreateRequest(
+        key=b"q/", range_end=b"q0", start_revision=2, filters=[FREE_ITEMS]
+    )
+    with pykvd.serve_cluster(3, config) as cluster:
+        leader = cluster.leader()
+        late, other = (each for each in cluster if each is not leader)
+        with Client(late.endpoint) as direct, WatchStream(direct) as stream:
+            stream.create(idle)
+            cluster.partition([leader, other])
+            with pykvd.Client(leader.endpoint, timeout=60) as client:
+                for _ in range(3):
+                    for _ in range(20):
+                        client.queue("q").put("job")
+                    for each in (leader, other):  # commits the store, so that the log can be cut
+                        with Client(each.endpoint) as member:
+                            member.call(HASH, None)
+            cluster.heal()
+            stream.wait(lambda: stream.events(0), "a wake-up")
+            # The changes of the log would have named an item.
+            assert stream.events(0)[0].kv.key == b""
