@@ -23,7 +23,7 @@ _GROWTH = {"backlog": 100, "idle queues": 10, "idle workers": 10}
 @amount("--jobs", 20, "In the small backlog.")
 @amount("--queues", 40, "The fewer idle queues.")
 @amount("--workers", 10, "The fewer idle workers.")
-@amount("--seconds", 10.0, "For idle queues, which poll every 10 s; a fifth for idle workers.")
+@amount("--seconds", 6.0, "For idle queues, which poll every 3 s; a third for idle workers.")
 def command(
     name: str, rows: list[str], *, jobs: int, queues: int, workers: int, seconds: float
 ) -> Readings:
@@ -32,7 +32,7 @@ def command(
     with lone_server(name) as server:
         for load in rows:
             for size in (sizes[load], sizes[load] * _GROWTH[load]):
-                duration = seconds if load == "idle queues" else seconds / 5
+                duration = seconds if load == "idle queues" else seconds / 3
                 words = load, server.client_port, server.pid, size, duration
                 output = subprocess.check_output([*python, _SCRIPT, *map(str, words)], timeout=600)
                 yield from json.loads(output).items()

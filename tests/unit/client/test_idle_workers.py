@@ -13,7 +13,9 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def world():
+def world(monkeypatch):
+    """A member at level 6, with workers whose polls are too rare to stand in for a wake-up."""
+    monkeypatch.setattr("pykvd.client.recipes.items.IDLE_PAUSE", 60.0)
     return at_level(6)
 
 
