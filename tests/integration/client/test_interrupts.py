@@ -200,9 +200,11 @@ async def test_lease_renewals_continue_after_an_interrupt_of_the_keep_alive_task
         raise TimeLimitError
 
     async with AsyncClient(server.endpoint) as client, client.lease(60) as lease:
+        await eventually(lambda: client._leases._task, "the task that renews", 20)
+        task = client._leases._task
         monkeypatch.setattr(client._leases._keeper, "wait_seconds", interrupt)
         lease.ttl = 0.9
         lease.keep_alive()
         with pytest.raises(TimeLimitError):
-            await asyncio.wait_for(client._leases._task, 20)
+            await asyncio.wait_for(task, 20)
         await eventually(lambda: client._leases.renewed_until(lease.id) > 0, "a renewal", 20)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.client import AsyncClient, Client, Unavailable
-from tests.harness import wait_until
+from tests.harness import eventually, wait_until
 
 if TYPE_CHECKING:
     from tests.harness import Server
@@ -140,7 +140,7 @@ async def test_a_closed_async_client_leaves_no_task_or_socket(server: Server, na
         await client.put(name, "")
         async with client.watch(name), client.lease(30), client.lock(name):
             assert await client.get(name)
-            assert len(asyncio.all_tasks()) == 3  # this one, renewals, the lock's key
+            await eventually(lambda: len(asyncio.all_tasks()) == 3, "renewals and the key's watch")
     assert len(asyncio.all_tasks()) == 1
     await asyncio.sleep(0)
     assert sockets() == before
