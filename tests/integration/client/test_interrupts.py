@@ -200,7 +200,7 @@ async def test_lease_renewals_continue_after_an_interrupt_of_the_keep_alive_task
         raise TimeLimitError
 
     async with AsyncClient(server.endpoint) as client, client.lease(60) as lease:
-        await eventually(lambda: client._leases._task, "the task that renews", 20)
+        await eventually(lambda: client._leases._task is not None, "the task that renews", 20)
         task = client._leases._task
         monkeypatch.setattr(client._leases._keeper, "wait_seconds", interrupt)
         lease.ttl = 0.9
