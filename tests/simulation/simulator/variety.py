@@ -50,6 +50,7 @@ NOT_DRAWN = {
     "client_urls": "simulated clients need none",
     "expected_names": "it follows from --initial-cluster",
     "hold_level": "`Rollout` draws it",
+    "max_batch_interval": "the simulation of sites has its default, and draws its flag",
     "checkpoint_interval": "no flag sets it",
     "spare_log_bytes": "no flag sets it",
 }
