@@ -59,7 +59,8 @@ class Wanted:
 
     def fill(self, pairs: Iterable[Pair], max_bytes: int) -> None:
         """Load all pairs; raises KeyFileError for the first that cannot be imported."""
-        key, line = b"", 0
+        key = b""
+        line = 0
 
         def rows() -> Iterator[tuple[bytearray, bytearray, int]]:
             nonlocal key, line
