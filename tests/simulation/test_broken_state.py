@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 USERS = {"users": ("u1", "u2"), "lasting": (), "weights": {"put": 3.0, "delete": 1.0, "txn": 1.0}}
 #: A small cluster without costly troubles, so that a long run is cheap.
 SMALL = {"size": 1, "greedy": 0} | dict.fromkeys(
-    ("membership", "disaster", "rot", "rollout"), False
+    ("membership", "autopilot", "disaster", "rot", "rollout"), False
 )
 
 
@@ -66,12 +66,7 @@ def test_the_simulation_detects_cached_permissions_of_an_old_auth_revision(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Merged permissions are kept although a role has changed."""
-
-    def change(self: AuthStore) -> None:
-        self.revision += 1
-        self._save("auth", b"revision", b"%d" % self.revision)
-
-    monkeypatch.setattr(AuthStore, "_changed", change)
+    monkeypatch.setattr(AuthStore, "_forget_grants_with", lambda *_: None)
     # Whichever comes first: a command that is judged wrongly or differently, or a read.
     failure = first_failure((), **USERS, **SMALL, readers=0, seconds=40.0)
     signs = ("expected=", "others found", "was refused, though its user may")

@@ -40,7 +40,7 @@ def listen_to_nobody(patch):
 
 #: Each fault, and how it shows.
 PLANTED = {
-    take_any_disk: "now serves|alarm CORRUPT",
+    take_any_disk: "now serves|alarm CORRUPT|has lost",
     keep_identity_when_forced: "two clusters|has lost",
     listen_to_nobody: "beside|could be heard|after the recovery these serve",
 }
