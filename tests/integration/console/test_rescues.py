@@ -72,7 +72,7 @@ def test_a_full_cluster_of_three_writes_again_after_the_steps_on_the_page(browse
             press(dialog, "Compact")
             page.get_by_text("is gone").wait_for()
             defragment("n1")
-            assert "pykvctl defrag --cluster" in box.inner_text()
+            box.get_by_text("pykvctl defrag --cluster").wait_for()
             press(box, "3. Clear the alarm")
             dialog.get_by_text("n2 and n3 are still full").wait_for()
             press(dialog, "Cancel")
