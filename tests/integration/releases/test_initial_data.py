@@ -6,7 +6,9 @@ import pytest
 
 import pykvd
 from pykvd import backup
+from pykvd.client import errors
 from pykvd.common.levels import LOWEST
+from tests.harness import wait_until
 from tests.harness.backups import Backups
 from tests.harness.releases import HIGHEST_LEVELS, LAST
 from tests.harness.server import memory_directory
@@ -49,24 +51,22 @@ def restore_by(release, words, member):
     subprocess.run([*pykvctl, *words, *flags], check=True)
 
 
-#: Each release with each backup that it can read; a lone member that holds level 5 writes those.
+#: Each release with each snapshot that it can read; a lone member that holds level 5 writes those.
 RESTORES = [
     (release, start)
     for release, level in HIGHEST_LEVELS.items()
-    for start in ("etcd", "later", "bumped", "later backup")
+    for start in ("etcd", "later", "bumped")
     if level >= LOWEST or (start == "etcd" and release != "0.1.0")
 ]
 
 
 @pytest.mark.in_ci(f"{LAST}-etcd")
 @pytest.mark.parametrize(("old", "start"), RESTORES, indirect=["old"])
-def test_members_that_two_releases_restored_from_one_backup_form_a_cluster(backups, old, start):
+def test_members_that_two_releases_restored_from_one_snapshot_form_a_cluster(backups, old, start):
     words = ["snapshot", "restore", backups.home / start]
     if start == "bumped":
         words = ["snapshot", "restore", backups.home / "snapshot"]
         words += ["--bump-revision=1000", "--mark-compacted"]
-    elif start == "later backup":
-        words = ["backup", "restore", backups.archive, f"--revision={backups.revisions[start]}"]
     with clustered() as cluster:
         first, *others = cluster
         restore_by(old, words, first)
@@ -75,6 +75,22 @@ def test_members_that_two_releases_restored_from_one_backup_form_a_cluster(backu
         cluster.start()
         with pykvd.Client(first.endpoint, timeout=30) as client:
             assert len(client.range("key", prefix=True)) == 7
+
+
+@pytest.mark.parametrize("old", [LAST], indirect=True)
+def test_a_member_that_was_restored_without_the_history_of_the_others_stays_out(backups, old):
+    """Up to 0.14.1 a restore from an archive discarded the history."""
+    revision = backups.revisions["later backup"]
+    with clustered() as cluster:
+        first, *others = cluster
+        restore_by(old, ["backup", "restore", backups.archive, f"--revision={revision}"], first)
+        for member in others:
+            restore(backups, "later backup", member)
+        for member in cluster:
+            member.spawn()
+        wait_until(lambda: "began with different data" in first.log_text(), "the refusal")
+        with pykvd.Client(first.endpoint, timeout=2) as client, pytest.raises(errors.Unavailable):
+            client.get("key")
 
 
 def test_empty_members_keep_the_old_initial_data_checksum_so_a_late_member_can_join():
