@@ -94,15 +94,13 @@ def blocking_backlog(meter: Meter, jobs: int) -> Rows:
                 meter.begin()
             with queue.claim():
                 pass
-        claims = meter.end()
-        queue.put_many([VALUE] * jobs)
-        meter.begin()
-        queue.work(handle, stop=stop)
-        work = meter.end()
-    return {
-        f"blocking claim, backlog of {jobs}": with_rate(claims, jobs),
-        f"blocking work, backlog of {jobs}": with_rate(work, jobs),
-    }
+        rows = {f"blocking claim, backlog of {jobs}": with_rate(meter.end(), jobs)}
+        if hasattr(queue, "work"):  # it came with 0.15.0
+            queue.put_many([VALUE] * jobs)
+            meter.begin()
+            queue.work(handle, stop=stop)
+            rows[f"blocking work, backlog of {jobs}"] = with_rate(meter.end(), jobs)
+    return rows
 
 
 async def asyncio_backlog(meter: Meter, jobs: int) -> Rows:
@@ -122,15 +120,13 @@ async def asyncio_backlog(meter: Meter, jobs: int) -> Rows:
                 meter.begin()
             async with queue.claim():
                 pass
-        claims = meter.end()
-        await queue.put_many([VALUE] * jobs)
-        meter.begin()
-        await queue.work(handle, stop=stop)
-        work = meter.end()
-    return {
-        f"asyncio claim, backlog of {jobs}": with_rate(claims, jobs),
-        f"asyncio work, backlog of {jobs}": with_rate(work, jobs),
-    }
+        rows = {f"asyncio claim, backlog of {jobs}": with_rate(meter.end(), jobs)}
+        if hasattr(queue, "work"):  # it came with 0.15.0
+            await queue.put_many([VALUE] * jobs)
+            meter.begin()
+            await queue.work(handle, stop=stop)
+            rows[f"asyncio work, backlog of {jobs}"] = with_rate(meter.end(), jobs)
+    return rows
 
 
 @asynccontextmanager
