@@ -27,6 +27,8 @@ FOLDERS = {
     "packages": "tests/integration/packaging",
     "links": "tests/links",
 }
+#: This step needs an idle machine, so it runs after all others have ended.
+ALONE = "links"
 SLOWEST_FILES = 20
 VIRTUAL_TIME = ("tests/simulation", "tests/unit")
 CASE_TIMEOUT_S = 1800
@@ -62,7 +64,6 @@ def steps_of(folder: Path) -> dict[str, list[str]]:
         "compiled": ["make", "compiled-core"],
         "packages": ["make", "lowest", "dist", "unpinned"],
         "audit": ["make", "audit"],
-        # Last, because it needs an idle machine, and the simulations have usually ended by then.
         "links": ["make", "links", f"FLAGS=--seed={SEED}"],
     }
 
@@ -118,11 +119,14 @@ def main(names: list[str]) -> int:
         runs = [
             (beside if name == "simulations" else in_turn).submit(run, name, command, folder)
             for name, command in chosen.items()
+            if name != ALONE
         ]
         try:
             has_passed = all([each.result() for each in runs])  # noqa: C419 - waits for all
         finally:
             in_turn.shutdown(cancel_futures=True)
+    if ALONE in chosen:
+        has_passed &= run(ALONE, chosen[ALONE], folder)
     print_times(folder)
     print(f"{time.monotonic() - began:7.0f} s  this run")
     if has_passed and len(chosen) == len(steps):
