@@ -51,7 +51,8 @@ class Renewer(PerProcess):
     def keep(self, lease: Lease, since: float) -> None:
         """Renew a lease from now on; its time to live counts from `since`."""
         self._keeper.add(lease.id, lease.ttl, lease.lost.set, since)
-        self._new[lease.id] = asyncio.get_running_loop().call_later(DELAY, self._tell, lease.id)
+        if lease.id not in self._new:
+            self._new[lease.id] = asyncio.get_running_loop().call_later(DELAY, self._tell, lease.id)
 
     def forget(self, lease: Lease) -> None:
         """Stop renewing a lease."""

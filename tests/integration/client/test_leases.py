@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd.client import Client, LeaseNotFound
+from pykvd.client import AsyncClient, Client, LeaseNotFound
+from pykvd.client.aio import renewing
 from pykvd.client.errors import LeaseExists
 from tests.harness import Server, wait_until
 
@@ -134,3 +136,12 @@ def test_leases_and_locks_count_as_lost_once_the_clock_passes_their_deadline(
         )
         assert {lease.alive, lock.locked, election.leading, registration.registered} == {False}
         assert unrenewed.alive
+
+
+async def test_a_lease_that_was_kept_alive_twice_leaves_no_task_behind_its_closed_client(server):
+    async with AsyncClient(server.endpoint) as client:
+        lease = await client.lease(60)
+        lease.keep_alive()
+        lease.keep_alive()
+    await asyncio.sleep(5 * renewing.DELAY)
+    assert asyncio.all_tasks() == {asyncio.current_task()}
