@@ -40,12 +40,11 @@ def steps_of(folder: Path) -> dict[str, list[str]]:
     """The command of each step; the tests record their cases in `folder`."""
 
     def tests(name: str, workers: int, marks: str, *choice: str) -> list[str]:
-        timeout_s = SIMULATION_TIMEOUT_S if name == "simulations" else CASE_TIMEOUT_S
         # The tests of a file may share servers, which only the long ones can afford to start anew.
         dealing = "loadfile" if name == "costly" else "worksteal"
         return [
             *(sys.executable, "-m", "pytest", "-p", "tests.release_check.plugin"),
-            *(f"--record={folder / name}.cases", f"--timeout={timeout_s}", f"-n{workers}"),
+            *(f"--record={folder / name}.cases", f"--timeout={CASE_TIMEOUT_S}", f"-n{workers}"),
             *(f"--dist={dealing}", "--no-loadscope-reorder", "-m", marks, *choice),
         ]
 
@@ -57,6 +56,7 @@ def steps_of(folder: Path) -> dict[str, list[str]]:
             "-n",
             "19",
             *tests("simulations", 2, "long or costly", *VIRTUAL_TIME),
+            f"--force-timeout={SIMULATION_TIMEOUT_S}",
         ],
         "costly": tests("costly", 8, "costly and not long", *others),
         "processes": tests("processes", 8, "long and not needs_cpu", *others),

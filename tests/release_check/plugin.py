@@ -15,6 +15,7 @@ from tests.release_check.selection import Case, choose
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--record", type=Path, help="the file for the cases that have passed")
+    parser.addoption("--force-timeout", type=int, help="seconds that replace each case's own limit")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -38,6 +39,7 @@ def _fingerprint(root: Path, case: str) -> str:
 class ReleaseCheck:
     def __init__(self, config: pytest.Config) -> None:
         self._file = config.option.record
+        self._timeout = config.option.force_timeout
         self._root = config.rootpath
         self._passed = read_record(self._file, self._root)
         self._failed: set[str] = set()
@@ -55,6 +57,9 @@ class ReleaseCheck:
             tests.setdefault(item.nodeid.partition("[")[0], []).append(item)
         chosen = {item for name, cases in tests.items() for item in _chosen(name, cases)}
         items[:] = [item for item in items if item in chosen and item.nodeid not in self._passed]
+        if self._timeout:
+            for item in items:
+                item.add_marker(pytest.mark.timeout(self._timeout), append=False)
 
     def pytest_runtest_logstart(self, nodeid: str) -> None:
         _fingerprint(self._root, nodeid)  # now, since the folder may be edited while the case runs
