@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 pytest_plugins = [
     "tests.harness.chosen_cases",
     "tests.harness.cpu_budget",
+    "tests.harness.default_ports",
     "tests.harness.isolation",
     "tests.harness.leaks",
     "tests.harness.plain_run",

@@ -157,8 +157,11 @@ def test_a_memory_error_in_a_request_fails_only_that_request(
 @pytest.mark.parametrize(
     ("owner", "name"), [(observer, "describe"), (RequestTimings, "batch_applied")]
 )
-def test_a_request_succeeds_despite_a_memory_error_in_its_metrics(owner, name, monkeypatch, log):
-    with pykvd.serve(pykvd.Config(warning_unary_request_duration=1e-6)) as server:
+def test_a_request_succeeds_despite_a_memory_error_in_its_metrics(
+    owner, name, monkeypatch, log, tmp_path
+):
+    config = pykvd.Config(warning_unary_request_duration=1e-6)
+    with pykvd.serve(config, data_dir=tmp_path, port=0) as server:
         with pykvd.Client(server.endpoint) as client:
             failing_once(monkeypatch, owner, name, MemoryError())
             client.put("k", "v")

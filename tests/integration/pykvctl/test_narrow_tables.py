@@ -40,7 +40,7 @@ def restored(tmp_path_factory):
     """A server with long names and revisions, and the paths that the commands need."""
     home = tmp_path_factory.mktemp("narrow")
     place, file = home / "archive", home / "saved.db"
-    with pykvd.serve(pykvd.Config(backup_to=str(place)), data_dir=home / "old") as old:
+    with pykvd.serve(pykvd.Config(backup_to=str(place)), data_dir=home / "old", port=0) as old:
         old.client().put("key", "value")
     pykvd.backup.restore(place, pykvd.backup.Target(data_dir=home / "new"))
     flags = [f"--backup-to={place}", f"--data-dir={home / 'new'}", f"--name={NAME}"]

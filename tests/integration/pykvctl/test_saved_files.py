@@ -16,7 +16,7 @@ TXN = 'create("k") = "0"\r\n\r\nput k café\r\n\r\n\r\n'
 
 @pytest.fixture
 def server(tmp_path):
-    with pykvd.serve(pykvd.Config(bcrypt_cost=4), data_dir=tmp_path / "data") as server:
+    with pykvd.serve(pykvd.Config(bcrypt_cost=4), data_dir=tmp_path / "data", port=0) as server:
         yield server
 
 
