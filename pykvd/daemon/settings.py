@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import fields, replace
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pykvd.common import formats
 from pykvd.common.caller_warnings import warn_caller
@@ -25,16 +25,28 @@ from pykvd.config.paths import with_absolute_paths
 from pykvd.config.urls import parse_address
 from pykvd.daemon.changes import CLUSTER
 from pykvd.daemon.protections import check_peers, omitted_protections
-from pykvd.daemon.protocol import Hello, OpenError, compatible, stored_settings
+from pykvd.daemon.protocol import OpenError, compatible
 
 if TYPE_CHECKING:
     from pykvd.common.files.pinned_paths import Pins
-    from pykvd.daemon.protocol import Files, Settings
+    from pykvd.daemon.protocol import Files, Hello, Settings
 
 RETENTIONS = {"periodic": "1h", "revision": "10000"}
 LOG_ROTATION = '{"maxsize": 10, "maxbackups": 2}'
 #: Options that name where the server writes.
 _PLACES = ("wal_dir", "backup_to")
+
+
+class _Record(NamedTuple):
+    """What a directory remembers of its server's last start."""
+
+    release: str
+    #: The directory's path at that start.
+    directory: str
+    #: With each path inside the directory rewritten to its present place.
+    settings: Settings
+    #: The options that cannot serve here, because the directory was copied or moved since.
+    left_behind: list[str]
 
 
 def settings_of(config: Config) -> Settings:
@@ -59,18 +71,20 @@ def settings_of(config: Config) -> Settings:
 def protected_settings(files: Files, config: Config) -> Settings:
     """Return the settings for `open`: a Config's, and the remembered protections that it omits.
 
-    Raises TypeError, ConfigError.
+    Raises TypeError, ConfigError, and OpenError if an omitted protection cannot be kept.
     """
     settings = settings_of(config)
     try:
-        last = remembered(files, Hello("application", VERSION))
-    # A copy must not use the files of its original, but it has the same history to keep.
-    except OSError:
-        stored = stored_settings(files)
-        last = {name: stored[name] for name in stored if name.startswith("auto_compaction_")}
-    except formats.NewerFormatError:
-        last = {}
-    kept = omitted_protections(last, settings, named_options(config))
+        last = _read_record(files)
+    # A Config is the way to open a directory whose settings are unreadable.
+    except (OSError, formats.NewerFormatError):
+        last = _Record(VERSION, files.directory, {}, [])
+    kept = omitted_protections(last.settings, settings, named_options(config))
+    if "backup_to" in kept and "backup_to" in last.left_behind:
+        raise OpenError(
+            f"cannot open {files.directory}: its backup_to was set for {last.directory}: give the "
+            'Config a backup_to for this directory, or backup_to="" for no backups'
+        )
     check_peers(settings | kept)
     if kept:
         warn_caller(
@@ -129,6 +143,24 @@ def relocated(settings: Settings, old: str, new: str) -> Settings:
 
 def remembered(files: Files, hello: Hello) -> Settings:
     """Read the settings of the last start. Raises OpenError if this caller must not use them."""
+    last = _read_record(files)
+    if hello.role == "tool" and not compatible(last.release, VERSION):
+        # Refuse to start the server from a pykvctl of another release. It might upgrade the data's
+        # format, which the program that owns the directory could then no longer read.
+        raise OpenError(
+            f"its application has pykvd {last.release}, and this is {VERSION}: "
+            "start the application first, or use its own pykvctl"
+        )
+    if last.left_behind:
+        raise OpenError(
+            f"its settings were made for {last.directory} ({', '.join(last.left_behind)}): "
+            "open it with a Config"
+        )
+    return last.settings
+
+
+def _read_record(files: Files) -> _Record:
+    """Read what `remember` has stored. Raises OSError, NewerFormatError."""
     try:
         record = json.loads(Path(files.settings).read_bytes())
         if record["format"] > formats.DAEMON_SETTINGS:
@@ -139,32 +171,21 @@ def remembered(files: Files, hello: Hello) -> Settings:
         directory = str(record["directory"])
         settings = dict(record["settings"])
     except FileNotFoundError:
-        return {}
+        return _Record(VERSION, files.directory, {}, [])
     except (ValueError, KeyError, TypeError):
         raise OpenError(f"{files.settings} is damaged: open it with its Config") from None
-    if hello.role == "tool" and not compatible(release, VERSION):
-        # Refuse to start the server from a pykvctl of another release. It might upgrade the data's
-        # format, which the program that owns the directory could then no longer read.
-        raise OpenError(
-            f"its application has pykvd {release}, and this is {VERSION}: "
-            "start the application first, or use its own pykvctl"
-        )
     if directory == files.directory:
-        return settings
+        return _Record(release, directory, settings, [])
     settings = relocated(settings, directory, files.directory)
     if record.get("inode") == _inode(Path(files.home)):
         paths = {name: str(settings.get(name)) for name in _PLACES}
         names = [name for name, at in paths.items() if os.path.isabs(at) and not os.path.exists(at)]
     else:
-        # The directory is a copy of the one for which the settings were stored. Refuse settings
-        # that would make it use the original's files, ports or place in the cluster.
+        # The directory is a copy of the one for which the settings were stored. It must not use
+        # the original's files, ports or place in the cluster.
         shared = (*_PLACES, *CLUSTER, "log_outputs")
         names = [name for name in settings if name in shared or name.endswith("_urls")]
-    if names:
-        raise OpenError(
-            f"its settings were made for {directory} ({', '.join(names)}): open it with a Config"
-        )
-    return settings
+    return _Record(release, directory, settings, names)
 
 
 def server_config(files: Files, settings: Settings) -> Config:

@@ -59,6 +59,21 @@ def test_opening_a_copy_of_a_daemon_directory_keeps_its_data_and_stored_max_txn_
         assert (db.get_text("k"), stored(copy)) == ("v", {"max_txn_ops": 7})
 
 
+def test_a_copy_of_a_directory_with_backups_opens_once_its_config_names_an_archive_or_none(path):
+    archive = str(path.with_name("archive"))
+    with pykvd.open(path, pykvd.Config(backup_to=archive, auto_compaction_retention="9h")) as db:
+        db.put("k", "v")
+    db.wait_stopped()
+    copy = shutil.copytree(path, path.with_name("copy"))
+    with pytest.raises(pykvd.OpenError, match='backup_to=""'):
+        pykvd.open(copy, pykvd.Config(log_level="debug"))
+    assert stored(copy) == stored(path)
+    with pytest.warns(RuntimeWarning, match="keeps its auto_compaction_retention"):
+        db = pykvd.open(copy, pykvd.Config(backup_to=""))
+    with db:
+        assert (db.get_text("k"), stored(copy)) == ("v", {"auto_compaction_retention": "9h"})
+
+
 @needs_root
 def test_a_directory_mounted_at_two_paths_is_served_by_one_daemon(path):
     (other := path.with_name("mounted")).mkdir()

@@ -11,7 +11,7 @@ import pytest
 from pykvd import Config
 from pykvd.common.files.pinned_paths import Pins
 from pykvd.config import ConfigError
-from pykvd.daemon.protocol import Files
+from pykvd.daemon.protocol import Files, OpenError
 from pykvd.daemon.settings import protected_settings, remember
 
 BACKUPS = {"backup_to": "s3://b/p", "backup_keep": "365d", "backup_key_file": "/k", "backup_lag": 9}
@@ -26,9 +26,11 @@ def opened(tmp_path):
     files = Files(str(tmp_path / "app"))
     (tmp_path / "app" / "daemon").mkdir(parents=True)
 
-    def open_with(last, config, *, is_copy=False):
+    def open_with(last, config, *, is_copy=False, is_moved=False):
         remember(files, last, Pins())
         place = shutil.copytree(files.directory, tmp_path / "copy") if is_copy else files.directory
+        if is_moved:
+            place = shutil.move(place, tmp_path / "moved")
         with warnings.catch_warnings(record=True, action="always") as caught:
             settings = protected_settings(Files(str(place)), config)
         return settings, [str(each.message) for each in caught]
@@ -69,14 +71,48 @@ def test_a_config_that_names_only_the_archive_keeps_its_retention_and_key(opened
     assert settings.keys() == {"backup_to", "backup_keep", "backup_key_file"}
 
 
-def test_a_copy_of_a_directory_does_not_write_to_the_archive_of_the_original(opened):
-    assert opened(BACKUPS, Config(), is_copy=True) == ({}, [])
+def test_a_copy_neither_uses_nor_drops_the_archive_of_its_original_unasked(opened):
+    with pytest.raises(OpenError, match=r'copy: its backup_to was set for .*app: .* backup_to=""'):
+        opened(BACKUPS, Config(log_level="debug"), is_copy=True)
 
 
-def test_a_copy_of_a_directory_keeps_its_history(opened):
-    settings, (warning,) = opened(BACKUPS | TLS | HISTORY, Config(), is_copy=True)
-    assert settings == HISTORY
-    assert "keeps its auto_compaction_mode, auto_compaction_retention, which" in warning
+@pytest.mark.parametrize(
+    ("archive", "backups"),
+    [
+        ("", {}),
+        ("s3://b/q", {"backup_to": "s3://b/q", "backup_keep": "365d", "backup_key_file": "/k"}),
+    ],
+)
+def test_a_copy_that_names_its_archive_keeps_the_other_protections(opened, archive, backups):
+    last = BACKUPS | TLS | HISTORY
+    settings, (warning,) = opened(last, Config(backup_to=archive), is_copy=True)
+    assert settings == backups | TLS | HISTORY
+    assert "require_auth" in warning
+
+
+def test_a_copy_keeps_its_protections_but_not_the_port_or_cluster_of_its_original(opened):
+    place = {"listen_client_urls": ["https://a:1"], "join": ["a", "b"], "wal_dir": "/wal"}
+    assert opened(place | TLS, Config(), is_copy=True)[0] == TLS
+
+
+def test_a_copy_without_protections_opens_with_any_config_and_no_warning(opened):
+    assert opened({"listen_client_urls": ["http://a:1"]}, Config(), is_copy=True) == ({}, [])
+
+
+def test_a_copy_uses_its_own_copies_of_certificates(opened, tmp_path):
+    last = {"cert_file": f"{tmp_path}/app/c", "wal_dir": "/wal"}
+    assert opened(last, Config(), is_copy=True)[0] == {"cert_file": f"{tmp_path}/copy/c"}
+
+
+def test_a_directory_that_was_moved_with_its_log_keeps_its_archive(opened, tmp_path):
+    last = BACKUPS | {"wal_dir": f"{tmp_path}/old-log"}
+    settings, _ = opened(last, Config(wal_dir="/new-log"), is_moved=True)
+    assert settings == BACKUPS | {"wal_dir": "/new-log"}
+
+
+def test_a_directory_that_was_moved_with_its_archive_must_name_the_new_place(opened, tmp_path):
+    with pytest.raises(OpenError, match="its backup_to was set for"):
+        opened({"backup_to": f"{tmp_path}/old-archive"}, Config(), is_moved=True)
 
 
 def test_naming_a_default_does_not_make_a_config_differ():
