@@ -46,7 +46,9 @@ class _Record(NamedTuple):
     #: With each path inside the directory rewritten to its present place.
     settings: Settings
     #: The options that cannot serve here, because the directory was copied or moved since.
-    left_behind: list[str]
+    left_behind: tuple[str, ...] = ()
+    #: What `_inode` gave at that start; empty if the release did not record it.
+    inode: tuple[int, ...] = ()
 
 
 def settings_of(config: Config) -> Settings:
@@ -78,12 +80,18 @@ def protected_settings(files: Files, config: Config) -> Settings:
         last = _read_record(files)
     # A Config is the way to open a directory whose settings are unreadable.
     except (OSError, formats.NewerFormatError):
-        last = _Record(VERSION, files.directory, {}, [])
+        last = _Record(VERSION, files.directory, {})
+        if os.path.isfile(files.settings):
+            warn_caller(
+                f"{files.settings} cannot be read, so the directory keeps no protection that this "
+                "Config omits, such as backups or TLS",
+                may_raise=False,
+            )
     kept = omitted_protections(last.settings, settings, named_options(config))
-    if "backup_to" in kept and "backup_to" in last.left_behind:
+    if "backup_to" in kept and ("backup_to" in last.left_behind or _is_copy(files, last)):
         raise OpenError(
-            f"cannot open {files.directory}: its backup_to was set for {last.directory}: give the "
-            'Config a backup_to for this directory, or backup_to="" for no backups'
+            f"cannot open {files.directory}: it was copied or moved since its backup_to was set: "
+            'give the Config a backup_to that no other store writes to, or backup_to="" for none'
         )
     check_peers(settings | kept)
     if kept:
@@ -93,6 +101,12 @@ def protected_settings(files: Files, config: Config) -> Settings:
             may_raise=False,
         )
     return settings | kept
+
+
+def _is_copy(files: Files, last: _Record) -> bool:
+    """Whether the directory is a copy, even one that has the path of its original."""
+    # Without the device's number, which can change at a reboot.
+    return bool(last.inode) and last.inode[1:] != _inode(Path(files.home))[1:]
 
 
 def _is_set(value: object, default: object) -> bool:
@@ -121,10 +135,10 @@ def remember(files: Files, settings: Settings, pins: Pins) -> None:
         durable.write_file(path, data, 0o600)
 
 
-def _inode(home: Path) -> list[int]:
+def _inode(home: Path) -> tuple[int, int]:
     """Identify a directory: the result is the same at each mount point, and differs for a copy."""
     status = home.stat()
-    return [status.st_dev, status.st_ino]
+    return status.st_dev, status.st_ino
 
 
 def relocated(settings: Settings, old: str, new: str) -> Settings:
@@ -170,14 +184,15 @@ def _read_record(files: Files) -> _Record:
         release = str(record["release"])
         directory = str(record["directory"])
         settings = dict(record["settings"])
+        inode = tuple(record.get("inode", ()))
     except FileNotFoundError:
-        return _Record(VERSION, files.directory, {}, [])
+        return _Record(VERSION, files.directory, {})
     except (ValueError, KeyError, TypeError):
         raise OpenError(f"{files.settings} is damaged: open it with its Config") from None
     if directory == files.directory:
-        return _Record(release, directory, settings, [])
+        return _Record(release, directory, settings, inode=inode)
     settings = relocated(settings, directory, files.directory)
-    if record.get("inode") == _inode(Path(files.home)):
+    if inode == _inode(Path(files.home)):
         paths = {name: str(settings.get(name)) for name in _PLACES}
         names = [name for name, at in paths.items() if os.path.isabs(at) and not os.path.exists(at)]
     else:
@@ -185,7 +200,7 @@ def _read_record(files: Files) -> _Record:
         # the original's files, ports or place in the cluster.
         shared = (*_PLACES, *CLUSTER, "log_outputs")
         names = [name for name in settings if name in shared or name.endswith("_urls")]
-    return _Record(release, directory, settings, names)
+    return _Record(release, directory, settings, tuple(names), inode)
 
 
 def server_config(files: Files, settings: Settings) -> Config:

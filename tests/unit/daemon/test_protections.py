@@ -1,5 +1,6 @@
 """A Config cannot drop a directory's protections by omission, or open it to any host."""
 
+import json
 import pickle
 import re
 import shutil
@@ -10,9 +11,10 @@ import pytest
 
 from pykvd import Config
 from pykvd.common.files.pinned_paths import Pins
+from pykvd.common.version import VERSION
 from pykvd.config import ConfigError
-from pykvd.daemon.protocol import Files, OpenError
-from pykvd.daemon.settings import protected_settings, remember
+from pykvd.daemon.protocol import Files, Hello, OpenError
+from pykvd.daemon.settings import protected_settings, remember, remembered
 
 BACKUPS = {"backup_to": "s3://b/p", "backup_keep": "365d", "backup_key_file": "/k", "backup_lag": 9}
 TLS = {"cert_file": "/c", "key_file": "/k", "client_cert_auth": True, "require_auth": True}
@@ -72,7 +74,7 @@ def test_a_config_that_names_only_the_archive_keeps_its_retention_and_key(opened
 
 
 def test_a_copy_neither_uses_nor_drops_the_archive_of_its_original_unasked(opened):
-    with pytest.raises(OpenError, match=r'copy: its backup_to was set for .*app: .* backup_to=""'):
+    with pytest.raises(OpenError, match=r'copy: it was copied or moved .* backup_to=""'):
         opened(BACKUPS, Config(log_level="debug"), is_copy=True)
 
 
@@ -111,8 +113,40 @@ def test_a_directory_that_was_moved_with_its_log_keeps_its_archive(opened, tmp_p
 
 
 def test_a_directory_that_was_moved_with_its_archive_must_name_the_new_place(opened, tmp_path):
-    with pytest.raises(OpenError, match="its backup_to was set for"):
+    with pytest.raises(OpenError, match="it was copied or moved"):
         opened({"backup_to": f"{tmp_path}/old-archive"}, Config(), is_moved=True)
+
+
+def test_a_copy_at_the_path_of_its_original_must_name_its_archive_too(opened, tmp_path):
+    opened(BACKUPS, Config())
+    app = tmp_path / "app"
+    shutil.copytree(app.rename(tmp_path / "original"), app)
+    with pytest.raises(OpenError, match="it was copied or moved"):
+        protected_settings(Files(str(app)), Config())
+    # A restored volume looks the same: its application opens it as it always has.
+    assert protected_settings(Files(str(app)), Config(**BACKUPS)) == BACKUPS
+    assert remembered(Files(str(app)), Hello("application", VERSION)) == BACKUPS
+
+
+@pytest.mark.parametrize("has_inode", [True, False])
+def test_neither_a_new_device_number_nor_a_record_without_an_inode_makes_a_copy(
+    opened, tmp_path, has_inode
+):
+    opened(BACKUPS, Config())
+    file = tmp_path / "app" / "daemon" / "settings.json"
+    record = json.loads(file.read_text())
+    device, number = record.pop("inode")
+    file.write_text(json.dumps(record | ({"inode": [device + 1, number]} if has_inode else {})))
+    with pytest.warns(RuntimeWarning, match="keeps its backup_"):
+        assert protected_settings(Files(str(tmp_path / "app")), Config()) == BACKUPS
+
+
+@pytest.mark.parametrize("content", ["{", '{"format": 99}'])
+def test_a_config_replaces_unreadable_settings_with_a_warning(opened, tmp_path, content):
+    opened(BACKUPS, Config())
+    (tmp_path / "app" / "daemon" / "settings.json").write_text(content)
+    with pytest.warns(RuntimeWarning, match="keeps no protection that this Config omits"):
+        assert protected_settings(Files(str(tmp_path / "app")), Config()) == {}
 
 
 def test_naming_a_default_does_not_make_a_config_differ():
