@@ -59,7 +59,10 @@ def test_sync_endpoints_moves_no_client_from_tls_to_plain_text(tmp_path, adverti
     plain, secure = f"http://127.0.0.1:{free_port()}", f"https://127.0.0.1:{free_port()}"
     advertised = [plain, secure] if advertises_tls else [plain]
     config = pykvd.Config(
-        listen_client_urls=[plain, secure], advertise_client_urls=advertised, auto_tls=True
+        listen_client_urls=[plain, secure],
+        advertise_client_urls=advertised,
+        listen_peer_urls=(),
+        auto_tls=True,
     )
     with pykvd.serve(config, data_dir=tmp_path):
         with Client(secure, tls=ANY_CERTIFICATE) as client:

@@ -97,8 +97,8 @@ def test_the_lease_of_a_dead_process_is_freed_even_if_its_grant_was_not_yet_appl
         return function(*arguments)
 
     async def run():
-        config = pykvd.Config(data_dir=tmp_path / "data", listen_client_urls=[])
-        async with pykvd.Server(config) as server:
+        config = pykvd.Config(data_dir=tmp_path / "data")
+        async with pykvd.Server(config, port=None) as server:
             node = server._running.node
             grant = node.writes.proposals.execute(
                 Command.LEASE_GRANT, rpc.LeaseGrantRequest(ID=7, TTL=600)

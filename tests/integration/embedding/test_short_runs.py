@@ -22,9 +22,9 @@ def test_startup_compacts_revisions_older_than_the_retention_despite_short_runs(
     revisions = {}
     # Each pause counts for a tenth of the retention, so ten of them make history expire.
     for minute in range(0, 480, 40):
-        with pykvd.serve(config) as server, server.client() as client:
+        with pykvd.serve(config, port=None) as server, server.client() as client:
             revisions[minute] = client.put("minute", str(minute)).revision
-    with pykvd.serve(config) as server, server.client() as client:
+    with pykvd.serve(config, port=None) as server, server.client() as client:
         assert client.get("minute", revision=revisions[40]).value == b"40"
         with pytest.raises(Compacted):
             client.get("minute", revision=revisions[0])

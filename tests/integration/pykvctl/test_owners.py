@@ -283,7 +283,7 @@ def test_a_server_running_as_root_never_calls_chown(home, chowns):
     os.unlink("data/member/LOCK")
     os.rename("data/member/wal", "wal")
     config = pykvd.Config(wal_dir="wal")
-    with pykvd.serve(config, data_dir="data") as server, server.client() as client:
+    with pykvd.serve(config, data_dir="data", port=None) as server, server.client() as client:
         client.lease(60)
     set_aside(Directory.of(home / "data", home / "wal"), OSError("to rejoin"))
     with pykvd.serve_cluster(1, data_dir=home):

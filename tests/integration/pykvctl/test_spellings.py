@@ -19,6 +19,7 @@ def test_each_endpoint_spelling_works_for_both_pykvctl_and_the_client(tmp_path, 
     config = pykvd.Config(
         listen_client_urls=f"http://127.0.0.1:0,unix://{tmp_path}/s",
         advertise_client_urls="http://127.0.0.1:0",
+        listen_peer_urls=(),
     )
     with pykvd.serve(config, data_dir=tmp_path / "data") as server:
         for each in SPELLINGS:

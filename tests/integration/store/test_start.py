@@ -50,7 +50,10 @@ def test_a_data_directory_that_cannot_be_created_gives_an_error_without_tracebac
     tmp_path: Path,
 ) -> None:
     (tmp_path / "file").write_text("")
-    done = started(f"--data-dir={tmp_path / 'file' / 'data'}", f"--listen-peer-urls={ANY}")
+    ports = [
+        f"--{name}-urls={ANY}" for name in ("listen-client", "advertise-client", "listen-peer")
+    ]
+    done = started(f"--data-dir={tmp_path / 'file' / 'data'}", *ports)
     assert done.returncode == 1
     assert f"open {tmp_path / 'file' / 'data'}" in done.stderr
     assert "not a directory" in done.stderr
