@@ -54,7 +54,7 @@ POST /queue value=Job1
 POST /queue value=Job2
 POST /queue dir=true
 POST / value=root
-POST /hello2/deep value=x&ttl=700
+POST /hello2/deep value=x
 GET /queue?recursive=true&sorted=true
 PUT /dir dir=true
 PUT /dir dir=true
@@ -142,6 +142,8 @@ GET /queue?wait=true&waitIndex=1&recursive=true
 GET /a/b/c?wait=true&waitIndex=25
 GET /?wait=true&waitIndex=9&recursive=true
 GET /ttl?wait=true&waitIndex=12
+POST /late/deep value=x&ttl=700
+GET /late?recursive=true
 """
 
 
