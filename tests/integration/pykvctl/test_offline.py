@@ -258,7 +258,7 @@ def store_of(data: Path) -> Path:
 
 
 def segment_of(data: Path) -> Path:
-    """The last segment of the log; the first one ends where the feature level rose."""
+    """The last segment of the log; an earlier one ends where the feature level rose."""
     return max((data / "member" / "wal").glob("*.wal"))
 
 
@@ -276,7 +276,9 @@ def test_verify_calls_a_healthy_directory_sound_and_changes_nothing(data: Path) 
     out, err, status = utl("verify", "--data-dir", data)
     assert (err, status) == ("", 0)
     log, store, verdict = out.splitlines()
-    assert re.fullmatch(r"log: 2 segments, entries \d+ to \d+, term 2", log)
+    # Each rise of the feature level begins a segment, and timing decides how often it rose.
+    segments = len(list((data / "member" / "wal").glob("*.wal")))
+    assert re.fullmatch(rf"log: {segments} segments, entries \d+ to \d+, term 2", log)
     assert re.fullmatch(
         r"store: revision 7, never compacted, 2 keys, 6 records, 1 lease, 1 member, "
         r"at entry \d+",
