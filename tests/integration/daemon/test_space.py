@@ -151,6 +151,7 @@ db.wait_stopped()
 
 
 @pytest.mark.long
+@pytest.mark.needs_cpu
 def test_history_does_not_fill_a_disk_that_is_smaller_than_the_quota(path):
     code = """
 db = pykvd.open(path, timeout=60)
