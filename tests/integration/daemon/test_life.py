@@ -283,7 +283,9 @@ def test_a_daemon_whose_directory_is_replaced_exits_and_its_client_refuses_the_n
 def test_a_client_whose_store_was_deleted_raises_instead_of_starting_an_empty_store(path):
     with pykvd.open(path) as db:
         old = daemon(path)
+        freeze(old.pid)  # or it may notice, and write, before all is removed
         shutil.rmtree(path / "member")
+        old.resume()
         wait_until(lambda: has_ended(old), "the daemon's end", 10)
         wait_for_reason(lambda: db.get("k", timeout=0.2), "member/db was removed")
     assert os.listdir(path) == ["daemon"]
