@@ -17,6 +17,7 @@ from tests.integration.http.serving import get
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.needs_cpu
 def test_doctor_reports_a_disk_with_slow_syncs_until_it_is_fast_again():
     with clustered(["n1"]) as cluster:
         (member,) = cluster
