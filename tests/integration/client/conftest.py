@@ -107,3 +107,9 @@ def client(make: Making, server: Server) -> Client:
 def name(request: pytest.FixtureRequest) -> str:
     """A prefix for the keys of one test."""
     return f"{request.node.name}/"
+
+
+@pytest.fixture
+def app(client: Client, name: str) -> Client:
+    """A client that sees only the keys of one test."""
+    return client.namespace(name)

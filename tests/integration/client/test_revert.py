@@ -15,11 +15,6 @@ from tests.harness import PYKVD, running, wait_until
 from tests.integration.client.reverting import MANY, before_second_write, now, spoil, values
 
 
-@pytest.fixture
-def app(client, name):
-    return client.namespace(name)
-
-
 def test_revert_restores_the_keys_of_any_past_revision_and_can_itself_be_reverted(app):
     rng, states = Random(0), {}
     keys = [bytes([a, b]) + end for a in b"\0a\xff" for b in range(150) for end in (b"", b"\0")]
