@@ -37,6 +37,15 @@ def pytest_collection(session: pytest.Session) -> None:
     _reset_signals()
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _own_folder_for_nested_runs(tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Keep the temporary files of a pytest that a test starts apart from those of earlier runs.
+
+    At its exit pytest deletes the old runs beside its own, which takes minutes for a whole suite.
+    """
+    os.environ["PYTEST_DEBUG_TEMPROOT"] = str(tmp_path_factory.mktemp("nested"))
+
+
 def _reset_signals() -> None:
     """Programs would inherit what is ignored: SIGHUP under `nohup`, SIGINT after a script's `&`."""
     signal.pthread_sigmask(signal.SIG_SETMASK, ())

@@ -1,5 +1,6 @@
 """The suite's own rules hold: on leaks, on skips, and on what tests inherit."""
 
+import getpass
 import os
 import re
 import subprocess
@@ -53,6 +54,16 @@ def test_variables():
 def test_signal(name):
     assert subprocess.call(f"kill -{name} $$", shell=True) < 0
 """
+NESTED = """
+import subprocess, sys
+
+def test_outer(tmp_path):
+    (tmp_path / "test_inner.py").write_text("def test_inner(tmp_path): pass")
+    earlier = tmp_path.parents[1] / "pytest-0"
+    earlier.mkdir()
+    subprocess.run([sys.executable, "-m", "pytest"], cwd=tmp_path, check=True)
+    assert earlier.exists()
+"""
 
 
 def run(folder, plugin, source, prelude="", **variables):
@@ -89,6 +100,13 @@ def test_tests_inherit_no_environment_variables_or_ignored_signals(tmp_path):
     variables = {"HTTPS_PROXY": "x", "ETCD_NAME": "x", "SHELL": "/bin/false", "HOME": str(ROOT)}
     failed, passed = run(tmp_path, "isolation", INHERITED, "trap '' HUP INT TERM", **variables)
     assert (failed, len(passed)) == (set(), 4)
+
+
+def test_a_pytest_that_a_test_starts_leaves_the_folders_of_earlier_runs_alone(tmp_path):
+    # pytest keeps the runs with the three highest numbers, so `pytest-0` will count as old.
+    (tmp_path / f"pytest-of-{getpass.getuser()}" / "pytest-9").mkdir(parents=True)
+    outcome = run(tmp_path, "isolation", NESTED, PYTEST_DEBUG_TEMPROOT=str(tmp_path))
+    assert outcome == (set(), {"outer"})
 
 
 def test_the_quick_pytest_mark_is_applied_only_in_test_files():
