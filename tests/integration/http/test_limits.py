@@ -158,7 +158,7 @@ async def test_pipelined_requests_stay_unread_while_an_earlier_response_is_pendi
             held.exchanges[0].respond(Response(200))
             answers = [await asyncio.to_thread(client.answer) for _ in range(100)]
             assert all(answer.status == 200 for answer in answers)
-            client.close()
+            client.finish_sending()  # unlike closing, this wakes the thread that is sending
             await asyncio.wait((sending,))
             sending.exception()
 
