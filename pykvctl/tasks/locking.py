@@ -14,8 +14,8 @@ from pykvctl.errors import CommandError, RequestError
 from pykvctl.terminal.interrupts import SIGNAL_POLL_S, interruptible, uninterrupted
 from pykvd.client.core.steps import Plan
 from pykvd.client.errors import PermissionDenied, SessionExpired
-from pykvd.client.recipes.election import Candidacy, Observation
-from pykvd.client.recipes.line import LineReports
+from pykvd.client.locks.election import Candidacy, Observation
+from pykvd.client.locks.line import LineReports
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.waiting import first_created, until_deleted
 from pykvd.client.services.leases import Keeper

@@ -11,16 +11,16 @@ from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 from pykvd.client.errors import EtcdError
-from pykvd.client.recipes import tenures
-from pykvd.client.recipes.acquisitions import BaseAcquisition, R
-from pykvd.client.recipes.key_watch import SHORT_HOLD
+from pykvd.client.locks import tenures
+from pykvd.client.locks.acquisitions import BaseAcquisition, R
+from pykvd.client.locks.key_watch import SHORT_HOLD
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from pykvd.client.aio.runner import Runner
     from pykvd.client.core.steps import Plan
-    from pykvd.client.recipes.key_watch import KeyWatch
+    from pykvd.client.locks.key_watch import KeyWatch
     from pykvd.client.runtime.statements import F
 
 T = TypeVar("T")

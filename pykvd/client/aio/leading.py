@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from pykvd.client.aio.lease import Lease
-from pykvd.client.recipes import leading
+from pykvd.client.locks import leading
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -14,8 +14,8 @@ from pykvd.client.aio.acquisition import Acquisition, by_caller
 from pykvd.client.core.misuse import refuse_if_closed
 from pykvd.client.core.time_slice import TimeSlice
 from pykvd.client.inputs import arguments
-from pykvd.client.recipes import barrier, election, mutex
-from pykvd.client.recipes.acquisitions import ADVICE, Acquisitions, Block
+from pykvd.client.locks import barrier, election, mutex
+from pykvd.client.locks.acquisitions import ADVICE, Acquisitions, Block
 from pykvd.client.runtime.endings import Closer
 from pykvd.client.runtime.statements import Statement, with_statement
 from pykvd.client.services import block_ends
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.inputs.arguments import Data
-    from pykvd.client.recipes.acquisitions import OnLost
+    from pykvd.client.locks.acquisitions import OnLost
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Condition
     from pykvd.client.values import KeyValue

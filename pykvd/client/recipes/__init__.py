@@ -1,6 +1,5 @@
-"""Locks, elections, barriers, queues and transactional memory on keys, leases and watches.
+"""Small recipes on keys, leases and watches, and the parts that the larger ones share.
 
-Keys are laid out as in the recipes of etcd's Go client (`concurrency` and `recipes`), so that
-programs in Go and Python can share a lock. Everything here is a plan, without I/O.
-Read `session`, `line` and `contender`, then `mutex`; `election` is built in the same way.
+`session` and `waiting` serve locks, queues and schedules, which have folders of their own.
+Everything here is a plan, without I/O.
 """

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.recipes.rewrites import ClaimedItem
-    from pykvd.client.recipes.tenures import Tenure
+    from pykvd.client.locks.tenures import Tenure
     from pykvd.client.values import TxnResult
     from pykvd.pb.rpc_pb2 import TxnResponse
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.misuse import quoted
-from pykvd.client.recipes import tenures
+from pykvd.client.locks import tenures
 from pykvd.client.txn import Condition, create_revision, mod_revision
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
-from pykvd.client.recipes.mutex import Mutex
+from pykvd.client.locks.mutex import Mutex
 from pykvd.client.recipes.periods import EPOCH
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.turns import Pace

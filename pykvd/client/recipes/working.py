@@ -11,7 +11,8 @@ from pykvd.client import errors
 from pykvd.client.core.misuse import quoted
 from pykvd.client.core.steps import Await, Finish
 from pykvd.client.inputs import arguments
-from pykvd.client.recipes import dead_letters, tenures
+from pykvd.client.locks import tenures
+from pykvd.client.recipes import dead_letters
 from pykvd.client.recipes.job_claim import JobClaim
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.turns import Pace, is_transient

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from pykvd.client.core.steps import Await, Pause, Receive
 from pykvd.client.errors import EtcdError
-from pykvd.client.recipes.acquisitions import BaseAcquisition, R
+from pykvd.client.locks.acquisitions import BaseAcquisition, R
 from pykvd.client.runtime.threads import Job
 from pykvd.client.services.cancellation import GRACE
 from pykvd.client.sync.runner import POLL
@@ -23,7 +23,7 @@ from pykvd.common.caller_warnings import waiting_caller
 
 if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan, Step
-    from pykvd.client.recipes.key_watch import KeyWatch
+    from pykvd.client.locks.key_watch import KeyWatch
     from pykvd.client.runtime.statements import Statement
     from pykvd.client.sync.runner import Runner
 

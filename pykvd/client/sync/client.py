@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from pykvd.client.inputs.arguments import Data, HasId
     from pykvd.client.inputs.requests import Skip
     from pykvd.client.options import RangeOptions
-    from pykvd.client.recipes.acquisitions import OnLost
+    from pykvd.client.locks.acquisitions import OnLost
     from pykvd.client.recipes.mirror import OnChange
     from pykvd.client.recipes.stm import Isolation
     from pykvd.client.services.read_cache import ReadCache
@@ -869,7 +869,7 @@ class Client:
             grace: seconds that the work needs to stop; by default a quarter of `ttl`.
 
         """
-        from pykvd.client.recipes.leading import Leadership  # noqa: PLC0415
+        from pykvd.client.locks.leading import Leadership  # noqa: PLC0415
         from pykvd.client.sync.leading import lead  # noqa: PLC0415 - starts sooner
 
         if not callable(work):

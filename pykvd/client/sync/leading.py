@@ -6,7 +6,7 @@ import inspect
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
-from pykvd.client.recipes import leading
+from pykvd.client.locks import leading
 from pykvd.client.sync.acquisition import Acquisition
 from pykvd.client.sync.lease import Lease
 from pykvd.common.clocks import Duration, in_seconds

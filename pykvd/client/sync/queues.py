@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING
 
 from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
-from pykvd.client.recipes import claim, queue, tenures, working
-from pykvd.client.recipes.acquisitions import Acquisitions, Block
+from pykvd.client.locks import tenures
+from pykvd.client.recipes import claim, queue, working
+from pykvd.client.locks.acquisitions import Acquisitions, Block
 from pykvd.client.recipes.producer import Producer
 from pykvd.client.recipes.turns import TTL
 from pykvd.client.runtime.log import logger
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.steps import Signal
     from pykvd.client.inputs.arguments import Data
-    from pykvd.client.recipes.acquisitions import OnLost
+    from pykvd.client.locks.acquisitions import OnLost
     from pykvd.client.recipes.rewrites import OnRewrite
     from pykvd.client.recipes.session import Session
     from pykvd.client.sync.lease import Lease

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from pykvd.client import Client, ElectionNoLeader, put
-from pykvd.client.recipes import line
+from pykvd.client.locks import line
 from pykvd.pb.v3lock_pb2 import LockRequest
 from tests import harness
 from tests.harness import PYKVD, methods, running, wait_until

@@ -6,7 +6,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from pykvd.client import Client, QueueEmpty, errors
-from pykvd.client.recipes import line
+from pykvd.client.locks import line
 
 HOLDERS = {"lock", "semaphore", "election", "double"}
 KEYS = {"data", "ttl", "register"}

@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from pykvd.client import Client, LeaseLost, SemaphoreMismatch
-from pykvd.client.recipes import line
+from pykvd.client.locks import line
 from tests.harness import wait_until
 
 

@@ -7,19 +7,9 @@ from pykvd.client import errors
 from pykvd.client.aio import acquisition
 from pykvd.client.core.watching import WatchPosition
 from pykvd.client.history import reverting, undoing_prefix
-from pykvd.client.recipes import (
-    acquisitions,
-    barrier,
-    claim,
-    election,
-    items,
-    job_claim,
-    leading,
-    line,
-    queue,
-    rewrites,
-)
-from pykvd.client.recipes.contender import ContenderKey
+from pykvd.client.locks import acquisitions, barrier, election, leading, line
+from pykvd.client.recipes import claim, items, job_claim, queue, rewrites
+from pykvd.client.locks.contender import ContenderKey
 from pykvd.client.recipes.queue_names import NameChecks
 from pykvd.client.recipes.waiting import commit
 from pykvd.client.txn import Draft, put, version

@@ -7,7 +7,7 @@ import pytest
 
 from pykvd.client.core.engine import Engine
 from pykvd.client.core.pool import Pool
-from pykvd.client.recipes.leading import Leadership
+from pykvd.client.locks.leading import Leadership
 from pykvd.client.recipes.session import Session
 from tests.unit.client.plans import Clock, play
 

@@ -11,7 +11,8 @@ import pytest
 import pykvd
 from pykvd.client import errors, nested, version
 from pykvd.client.core.identity import Extension
-from pykvd.client.recipes import items, line
+from pykvd.client.locks import line
+from pykvd.client.recipes import items
 from pykvd.client.recipes.keys import new_keys, unique_key
 from pykvd.client.services.recipe_keys import queue_of
 from pykvd.pb.writes_pb2 import WriteRequest

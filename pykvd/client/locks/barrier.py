@@ -10,7 +10,7 @@ from pykvd.client import errors
 from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs.arguments import INT64_MAX
 from pykvd.client.inputs.requests import range_request, watch_request
-from pykvd.client.recipes.contender import ContenderKey, new_token
+from pykvd.client.locks.contender import ContenderKey, new_token
 from pykvd.client.recipes.keys import new_keys
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import (

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from pykvd.client import errors
 from pykvd.client.core.steps import Detach
 from pykvd.client.inputs.requests import range_request
-from pykvd.client.recipes.line import POLL_S
+from pykvd.client.locks.line import POLL_S
 from pykvd.client.recipes.session import is_kept
 from pykvd.client.recipes.waiting import commit, only, read, through_outages
 from pykvd.client.services import leases
@@ -41,7 +41,7 @@ from pykvd.pb import rpc_pb2 as rpc
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.recipes.line import Line
+    from pykvd.client.locks.line import Line
     from pykvd.client.recipes.session import KeptLease
     from pykvd.client.txn import Condition, Operation
     from pykvd.client.values import KeyValue, TxnResult

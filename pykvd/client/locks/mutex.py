@@ -12,9 +12,9 @@ import socket
 from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
-from pykvd.client.recipes.contender import ContenderKey, new_token
-from pykvd.client.recipes.key_watch import KeyWatch
-from pykvd.client.recipes.line import Line
+from pykvd.client.locks.contender import ContenderKey, new_token
+from pykvd.client.locks.key_watch import KeyWatch
+from pykvd.client.locks.line import Line
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only
 from pykvd.client.services import leases

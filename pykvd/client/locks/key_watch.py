@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pykvd.client.core.steps import Plan
-    from pykvd.client.recipes.contender import ContenderKey
+    from pykvd.client.locks.contender import ContenderKey
     from pykvd.client.recipes.session import Session
 
 SHORT_HOLD: Final = 0.1

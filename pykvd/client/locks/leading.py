@@ -13,7 +13,7 @@ from pykvd.client.core import retry
 from pykvd.client.core.failures import interrupt_behind
 from pykvd.client.core.steps import Await, Pause
 from pykvd.client.inputs import arguments
-from pykvd.client.recipes.election import Candidacy
+from pykvd.client.locks.election import Candidacy
 from pykvd.client.recipes.session import L, is_kept
 from pykvd.client.runtime.log import logger
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.recipes.acquisitions import BaseAcquisition
+    from pykvd.client.locks.acquisitions import BaseAcquisition
 
 _tenures: ContextVar[tuple[Tenure, ...]] = ContextVar("pykvd_tenures", default=())
 

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.recipes.contender import ContenderKey
+    from pykvd.client.locks.contender import ContenderKey
     from pykvd.client.values import KeyValue
 
 #: Seconds after which a waiter reports the key that blocks it.

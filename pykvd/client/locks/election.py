@@ -9,10 +9,10 @@ from pykvd.client import errors
 from pykvd.client.core.misuse import warn_once
 from pykvd.client.core.watching import Watcher
 from pykvd.client.inputs.requests import watch_request
-from pykvd.client.recipes import line
-from pykvd.client.recipes.contender import ContenderKey
-from pykvd.client.recipes.key_watch import KeyWatch
-from pykvd.client.recipes.line import Line, find
+from pykvd.client.locks import line
+from pykvd.client.locks.contender import ContenderKey
+from pykvd.client.locks.key_watch import KeyWatch
+from pykvd.client.locks.line import Line, find
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only, through_outages
 from pykvd.client.txn import never

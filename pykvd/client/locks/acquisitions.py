@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Literal, Protocol, TypeVa
 
 from pykvd.client import errors
 from pykvd.client.inputs import arguments
-from pykvd.client.recipes import tenures
+from pykvd.client.locks import tenures
 from pykvd.client.runtime.forking import OwningProcess
 from pykvd.client.runtime.statements import Statement
 from pykvd.common.caller_warnings import warn_caller
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from pykvd.client.core.steps import Plan
-    from pykvd.client.recipes.line import Line
+    from pykvd.client.locks.line import Line
     from pykvd.common.clocks import Duration
 
 ADVICE: Final = "use `with`, or thread_local=False if any thread or task may act for the holder"
