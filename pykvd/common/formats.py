@@ -7,11 +7,11 @@ These are the newest formats that this release reads. Log, store and snapshots a
 format that has the number of the cluster's feature level (`pykvd.common.levels`).
 """
 
-LOG = 6
+LOG = 7
 """The format number of the write-ahead log, stored in the head of every segment."""
-STORE = 6
+STORE = 7
 """The format number of the store, kept in its table `meta`."""
-SNAPSHOT = 6
+SNAPSHOT = 7
 """The format number of a snapshot, kept in `meta`: the file is a store followed by a digest."""
 BACKUP = 2
 """The format number in the name and the head of every object of an archive."""

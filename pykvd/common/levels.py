@@ -24,6 +24,8 @@ class Level(IntEnum):
     """The level of the features that arrived in release 0.7.0."""
     V0_15 = 6
     """The level of the features that arrived in release 0.15.0."""
+    V0_16 = 7
+    """The level of the features that arrived in release 0.16.0."""
 
 
 #: The highest feature level (numbered set of features and data formats) that this release supports.

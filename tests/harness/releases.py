@@ -28,6 +28,7 @@ RELEASES = {
     "0.13.0": "ef66dc37",
     "0.14.0": "00e8f72e",
     "0.14.1": "c59d1aaf",
+    "0.15.0": "40a580cf",
 }
 HIGHEST_LEVELS = {
     "0.1.0": 1,
@@ -46,10 +47,11 @@ HIGHEST_LEVELS = {
     "0.13.0": 5,
     "0.14.0": 5,
     "0.14.1": 5,
+    "0.15.0": 6,
 }
 FIRST, *_, LAST = RELEASES
 #: The releases that may run in one cluster with today's.
-PEERS = list(RELEASES)[list(RELEASES).index("0.14.0") :]
+PEERS = list(RELEASES)[list(RELEASES).index("0.15.0") :]
 
 
 def newest_in_ci(versions) -> list[object]:
