@@ -93,6 +93,7 @@ COMPILED = [
     "pykvd/store/apply/overlaps.py",
     "pykvd/store/apply/permissions.py",
     "pykvd/store/apply/receipts.py",
+    "pykvd/store/apply/taking.py",
     "pykvd/store/apply/txn.py",
     "pykvd/store/apply/validate.py",
     "pykvd/store/apply/writes.py",

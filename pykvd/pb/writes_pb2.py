@@ -16,7 +16,7 @@ _sym_db = _symbol_database.Default()
 from pykvd.pb import rpc_pb2 as rpc__pb2
 
 
-DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x0cwrites.proto\x12\x07pykvdpb\x1a\trpc.proto\"\x0e\n\x0c\x42\x65ginRequest\"5\n\x06Ticket\x12\r\n\x05\x65poch\x18\x01 \x01(\x06\x12\r\n\x05since\x18\x02 \x01(\x04\x12\r\n\x05level\x18\x03 \x01(\r\"\xe3\x02\n\x0cWriteRequest\x12\r\n\x05\x65poch\x18\x01 \x01(\x06\x12\r\n\x05since\x18\x02 \x01(\x04\x12\x0e\n\x06writer\x18\x03 \x01(\x0c\x12\x10\n\x08sequence\x18\x04 \x01(\x04\x12\x0f\n\x07\x64oubted\x18\x05 \x01(\x08\x12\x0f\n\x07request\x18\x06 \x01(\x0c\x12/\n\x06leases\x18\x07 \x03(\x0b\x32\x1f.etcdserverpb.LeaseGrantRequest\x12\x11\n\tincrement\x18\x08 \x01(\x08\x12(\n\x04pick\x18\t \x01(\x0e\x32\x1a.pykvdpb.WriteRequest.Pick\x12\x11\n\tmax_bytes\x18\n \x01(\x04\x12\x12\n\nspare_room\x18\x0b \x01(\x08\x12\x16\n\x0erefuse_holders\x18\x0c \x01(\x08\x12\x11\n\tdeletions\x18\r \x01(\r\"1\n\x04Pick\x12\x08\n\x04NONE\x10\x00\x12\n\n\x06\x42Y_KEY\x10\x01\x12\x13\n\x0f\x42Y_MOD_REVISION\x10\x02\x32\x90\x03\n\x06Writes\x12\x31\n\x05\x42\x65gin\x12\x15.pykvdpb.BeginRequest\x1a\x0f.pykvdpb.Ticket\"\x00\x12\x39\n\x03Put\x12\x15.pykvdpb.WriteRequest\x1a\x19.etcdserverpb.PutResponse\"\x00\x12I\n\x0b\x44\x65leteRange\x12\x15.pykvdpb.WriteRequest\x1a!.etcdserverpb.DeleteRangeResponse\"\x00\x12\x39\n\x03Txn\x12\x15.pykvdpb.WriteRequest\x1a\x19.etcdserverpb.TxnResponse\"\x00\x12G\n\nLeaseGrant\x12\x15.pykvdpb.WriteRequest\x1a .etcdserverpb.LeaseGrantResponse\"\x00\x12I\n\x0bLeaseRevoke\x12\x15.pykvdpb.WriteRequest\x1a!.etcdserverpb.LeaseRevokeResponse\"\x00\x62\x06proto3')
+DESCRIPTOR = _POOL.AddSerializedFile(b'\n\x0cwrites.proto\x12\x07pykvdpb\x1a\trpc.proto\"\x0e\n\x0c\x42\x65ginRequest\"F\n\x06Ticket\x12\r\n\x05\x65poch\x18\x01 \x01(\x06\x12\r\n\x05since\x18\x02 \x01(\x04\x12\r\n\x05level\x18\x03 \x01(\r\x12\x0f\n\x07time_ns\x18\x04 \x01(\x03\"\x80\x03\n\x0cWriteRequest\x12\r\n\x05\x65poch\x18\x01 \x01(\x06\x12\r\n\x05since\x18\x02 \x01(\x04\x12\x0e\n\x06writer\x18\x03 \x01(\x0c\x12\x10\n\x08sequence\x18\x04 \x01(\x04\x12\x0f\n\x07\x64oubted\x18\x05 \x01(\x08\x12\x0f\n\x07request\x18\x06 \x01(\x0c\x12/\n\x06leases\x18\x07 \x03(\x0b\x32\x1f.etcdserverpb.LeaseGrantRequest\x12\x11\n\tincrement\x18\x08 \x01(\x08\x12(\n\x04pick\x18\t \x01(\x0e\x32\x1a.pykvdpb.WriteRequest.Pick\x12\x11\n\tmax_bytes\x18\n \x01(\x04\x12\x12\n\nspare_room\x18\x0b \x01(\x08\x12\x16\n\x0erefuse_holders\x18\x0c \x01(\x08\x12\x11\n\tdeletions\x18\r \x01(\r\x12\x1b\n\x04take\x18\x0e \x01(\x0b\x32\r.pykvdpb.Take\"1\n\x04Pick\x12\x08\n\x04NONE\x10\x00\x12\n\n\x06\x42Y_KEY\x10\x01\x12\x13\n\x0f\x42Y_MOD_REVISION\x10\x02\"7\n\x04Take\x12\r\n\x05\x63ount\x18\x01 \x01(\r\x12\x10\n\x08\x66inished\x18\x02 \x03(\x0c\x12\x0e\n\x06\x62\x65\x66ore\x18\x03 \x01(\x0c\x32\x90\x03\n\x06Writes\x12\x31\n\x05\x42\x65gin\x12\x15.pykvdpb.BeginRequest\x1a\x0f.pykvdpb.Ticket\"\x00\x12\x39\n\x03Put\x12\x15.pykvdpb.WriteRequest\x1a\x19.etcdserverpb.PutResponse\"\x00\x12I\n\x0b\x44\x65leteRange\x12\x15.pykvdpb.WriteRequest\x1a!.etcdserverpb.DeleteRangeResponse\"\x00\x12\x39\n\x03Txn\x12\x15.pykvdpb.WriteRequest\x1a\x19.etcdserverpb.TxnResponse\"\x00\x12G\n\nLeaseGrant\x12\x15.pykvdpb.WriteRequest\x1a .etcdserverpb.LeaseGrantResponse\"\x00\x12I\n\x0bLeaseRevoke\x12\x15.pykvdpb.WriteRequest\x1a!.etcdserverpb.LeaseRevokeResponse\"\x00\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -26,11 +26,13 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_BEGINREQUEST']._serialized_start=36
   _globals['_BEGINREQUEST']._serialized_end=50
   _globals['_TICKET']._serialized_start=52
-  _globals['_TICKET']._serialized_end=105
-  _globals['_WRITEREQUEST']._serialized_start=108
-  _globals['_WRITEREQUEST']._serialized_end=463
-  _globals['_WRITEREQUEST_PICK']._serialized_start=414
-  _globals['_WRITEREQUEST_PICK']._serialized_end=463
-  _globals['_WRITES']._serialized_start=466
-  _globals['_WRITES']._serialized_end=866
+  _globals['_TICKET']._serialized_end=122
+  _globals['_WRITEREQUEST']._serialized_start=125
+  _globals['_WRITEREQUEST']._serialized_end=509
+  _globals['_WRITEREQUEST_PICK']._serialized_start=460
+  _globals['_WRITEREQUEST_PICK']._serialized_end=509
+  _globals['_TAKE']._serialized_start=511
+  _globals['_TAKE']._serialized_end=566
+  _globals['_WRITES']._serialized_start=569
+  _globals['_WRITES']._serialized_end=969
 # @@protoc_insertion_point(module_scope)

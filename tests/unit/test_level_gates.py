@@ -48,6 +48,7 @@ from tests.unit.store.apply.envelopes import restart, send
 from tests.unit.store.apply.machine import Machine, delete_op, put_op
 from tests.unit.store.apply.picks import CLAIM, picked
 from tests.unit.store.apply.quotas import NO_SPACE, grow, limit
+from tests.unit.store.apply.takes import MOVING
 from tests.unit.store.archive import cluster as archiving
 
 ROOT = Path(__file__).parents[2]
@@ -149,6 +150,14 @@ async def a_look_and_a_large_pick_and_the_proposers_spare_room(level):
         request = rpc.TxnRequest(success=[put_op(b"k")])
         txn = partial(member.write, "", "Writes.Txn", request, spare_room=True)
         return [look, large, await refusal_of(member, txn)]
+
+
+@gate("WritesService._take", outcomes={6: "this request needs feature level 7", 7: OK})
+async def a_take(level):
+    async with member_at(level) as member:
+        request = rpc.TxnRequest(success=MOVING)
+        txn = partial(member.write, "", "Writes.Txn", request, take={"count": 1})
+        return await refusal_of(member, txn)
 
 
 # The state machine

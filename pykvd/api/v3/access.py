@@ -137,13 +137,16 @@ class Access:
 
         A stream cannot get a new token, so its `login` counts until the user changes.
         """
+        if not self.may_watch(login, key, end):
+            self.permit(stream, "watch", self._auth.check_read, key, end)
+
+    def may_watch(self, login: CallerLogin | None, key: bytes, end: bytes) -> bool:
+        """Whether a stream's login still counts, and lets its user read the range."""
         if login is not None:
-            # RpcError here means that the user was deleted; `permit` below then refuses the watch.
-            with suppress(RpcError):
+            with suppress(RpcError):  # the user was deleted
                 grants = self._grants(login.user)
-                if grants.fingerprint == login.fingerprint and grants.read.covers(key, end):
-                    return
-        self.permit(stream, "watch", self._auth.check_read, key, end)
+                return grants.fingerprint == login.fingerprint and grants.read.covers(key, end)
+        return False
 
     def user(self, call: Asking) -> str:
         """The name of the caller; empty while auth is off, and without valid credentials."""

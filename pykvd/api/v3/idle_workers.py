@@ -1,11 +1,12 @@
-"""Wakes one idle worker for each item of a queue that becomes free.
+"""Wakes one idle worker for each piece of work in a queue.
 
-An idle worker watches its queue's prefix with the filter `FREE_ITEMS`. Instead of the changes, it
-gets a *wake-up*: a put event at the store's revision, with the key of a free item, or with an empty
-key if the worker has to read the queue itself. A wake-up is only a hint, so members need not agree.
+An idle worker watches its queue's prefix with a filter of `queue_keys`. Instead of the changes, it
+gets a *wake-up*: a put event at the store's revision, with the key that has brought work, or with
+an empty key if the worker has to read the queue itself. A wake-up is only a hint, so members need
+not agree.
 
-Invariant: while an item is free, further workers are woken, until each has been woken or has come
-since the item became free. So a worker that dies or is slow holds up an item only for a moment.
+Invariant: while the work waits, further workers are woken, until each has been woken or has come
+since. So a worker that dies or is slow holds up a job only for a moment.
 """
 
 import asyncio
@@ -13,7 +14,17 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from pykvd.common.etcd.queue_keys import PREFIX_MAX, item_keys
+from pykvd.common.etcd.keyrange import prefix_end
+from pykvd.common.etcd.queue_keys import (
+    DUE,
+    FOLDER,
+    PREFIX_MAX,
+    READY,
+    RUN,
+    WORKER,
+    item_keys,
+    old_prefix,
+)
 from pykvd.store.apply.applier import Applier
 from pykvd.store.mvcc.store import Events
 from pykvd.store.watch.watcher import Watcher
@@ -39,19 +50,17 @@ class IdleWorkers:
         self._changes: list[tuple[int, Events]] = []
         applier.listeners.append(self._changed)
 
-    def add(self, watcher: Watcher, wake: Callable[[Watcher, bytes], None], start: int) -> None:
-        """Add a worker that has found no free item before the revision `start`."""
-        revision = self._store.revision
-        workers = self._queues.setdefault(watcher.selector.key, OrderedDict())
-        workers[watcher] = _Worker(wake, revision)
-        if start <= revision:
-            wake(watcher, b"")
+    def add(self, prefix: bytes, watcher: Watcher, wake: Callable[[Watcher, bytes], None]) -> None:
+        """Add a worker that waits for work below `prefix`: its watch's, or that of older items."""
+        workers = self._queues.setdefault(prefix, OrderedDict())
+        workers[watcher] = _Worker(wake, self._store.revision)
 
     def remove(self, watcher: Watcher) -> None:
         """Forget a watcher, if it is an idle worker's."""
-        workers = self._queues.get(watcher.selector.key)
-        if workers and workers.pop(watcher, None) and not workers:
-            del self._queues[watcher.selector.key]
+        for prefix in (watcher.selector.key, old_prefix(watcher.selector.key)):
+            workers = self._queues.get(prefix)
+            if workers and workers.pop(watcher, None) and not workers:
+                del self._queues[prefix]
 
     def wake_all(self) -> None:
         """Have all workers read their queues, after changes that are unknown or too many."""
@@ -82,13 +91,28 @@ class IdleWorkers:
                 yield key[:end]
 
     def _offer(self, prefix: bytes, key: bytes, revision: int, count: int) -> None:
-        """Wake `count` workers for an item that has changed at `revision`, if it is free."""
-        is_wanted = self._has_sleeper(prefix, revision)
-        if is_wanted and self._picker.is_free(prefix, key):
+        """Wake `count` workers for a key that has changed at `revision`, if it brings work."""
+        if self._has_sleeper(prefix, revision) and self._brings_work(prefix, key):
             self._wake(prefix, key, revision, count)
             if self._has_sleeper(prefix, revision):
                 loop = asyncio.get_running_loop()
                 loop.call_later(PATIENCE, self._offer, prefix, key, revision, 2 * count)
+
+    def _brings_work(self, prefix: bytes, key: bytes) -> bool:
+        if not prefix.endswith(FOLDER):
+            return self._picker.is_free(prefix, key)
+        name = key[len(prefix) :]
+        if name.startswith(READY):
+            return key in self._store.index.live
+        if name.startswith(DUE):
+            # Workers sleep until the earliest due time, so a later one is no news.
+            return self._first_key(prefix + DUE) == key
+        if name.startswith(WORKER) and key not in self._store.lease_of:
+            return bool(self._first_key(prefix + RUN + name[len(WORKER) :] + b"/"))
+        return False
+
+    def _first_key(self, prefix: bytes) -> bytes:
+        return next(iter(self._store.index.keys(prefix, prefix_end(prefix))), b"")
 
     def _has_sleeper(self, prefix: bytes, revision: int) -> bool:
         """Whether a queue has a worker that has been waiting since before `revision`."""

@@ -34,6 +34,7 @@ from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.picking import check_permissions
+from pykvd.store.apply.taking import Template
 from pykvd.store.apply.validate import (
     check_put,
     check_txn,
@@ -335,6 +336,39 @@ class KVService:
             )
             self._with_memory(call, lists_of([request]), propose)
         return None
+
+    def take(
+        self,
+        call: Call,
+        request: TxnOp,
+        template: Template,
+        write: WriteRequest,
+        *,
+        fits: bool = False,
+    ) -> None:
+        """Propose a queue worker's take. Its permissions are checked when it is applied."""
+        caller = self._access.permit(call, "txn")
+        check_txn(request, self._max_txn_ops)
+        self._admission.check_size(write.request, caller)
+        moves = write.take.count if template.running else 0
+        moved = moves * (PUT_OVERHEAD + len(template.running))
+        cost = max(moved + _put_cost(template.rest), _put_cost(request.failure))
+        spare = write.spare_room
+        if not (fits or self._space.has_room(cost) or self._space.admit(cost, spare=spare)):
+            again = partial(self.take, call, request, template, write, fits=True)
+            self._with_room(call, cost, again, spare=spare)
+            return
+        propose = partial(
+            self._proposals.propose,
+            _TXN,
+            write.request,
+            request,
+            call,
+            caller,
+            write=write,
+            copied=moved + self._copied(request),
+        )
+        self._with_memory(call, lists_of([request]), propose)
 
     def _copied(self, request: TxnOp) -> int:
         """Return the size of the existing values that a transaction's `ignore_value` puts rewrite.

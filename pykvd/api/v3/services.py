@@ -109,7 +109,7 @@ def make_services(
     load = LoadService(local.member_id, applier, peers, timings, access, watch)
     migration = MigrationService(applier, proposals, node.feature_level, space, access)
     quotas = QuotaService(applier, proposals, reads, node.feature_level, access)
-    writes = WritesService(applier, kv, lease, config.max_request_bytes)
+    writes = WritesService(applier, kv, lease, config.max_request_bytes, local.machine.time_ns)
     unary = load.unary() | migration.unary() | quotas.unary() | writes.unary()
     for service in (kv, lease, cluster, maintenance, auth, timeline, overview, tree):
         unary |= service.unary()

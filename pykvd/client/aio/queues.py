@@ -12,8 +12,8 @@ from pykvd.client.aio.acquisition import Acquisition, by_caller
 from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
 from pykvd.client.locks import tenures
-from pykvd.client.recipes import claim, queue, working
 from pykvd.client.locks.acquisitions import Acquisitions, Block
+from pykvd.client.recipes import claim, queue, working
 from pykvd.client.recipes.producer import Producer
 from pykvd.client.recipes.turns import TTL
 from pykvd.client.runtime.log import logger

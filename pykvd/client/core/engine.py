@@ -209,6 +209,24 @@ class Engine(PerProcess):
             raise errors.Unimplemented(identity.ONLY_ETCD)
         return (yield from attempts.run(attempts.send))
 
+    def member_time(self, timeout: Duration | None = None) -> Plan[float]:
+        """The members' time of day in seconds since 1970; this host's if they do not tell it.
+
+        The time comes with a ticket, so this also brings `writers.level` up to date.
+        """
+        writers = self.writers
+        now = self.clock()
+        if self._identifies() and all(each.until <= now for each in list(writers.tickets.values())):
+            attempts = Attempts(
+                self, self.deadline(timeout), methods.RANGE, rpc.RangeRequest(), b""
+            )
+            yield from attempts.run(
+                lambda endpoint, _: identity.fetch_ticket(self, endpoint, attempts.until),
+                logs_in=False,
+            )
+        offset = writers.clock_offset
+        return clocks.time_ns() / 1e9 if offset is None else self.clock() + offset
+
     def download(
         self,
         method: Method[Req, Resp],

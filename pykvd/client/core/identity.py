@@ -63,6 +63,8 @@ class WriteIdentities:
         self.tickets: dict[str, Ticket] = {}
         self.level = 0
         """The cluster's feature level by the latest ticket; 0 if it is unknown."""
+        self.clock_offset: float | None = None
+        """The time of day at the member that gave the latest ticket, minus the engine's clock."""
         self.idle: deque[WriteIdentity] = deque(maxlen=IDLE_WRITERS)
 
     def take(self) -> WriteIdentity:
@@ -107,7 +109,7 @@ def write(engine: Engine, attempts: Attempts, extension: Extension | None) -> Pl
         if attempts.identified and not attempts.in_doubt:
             ticket = writers.tickets.get(endpoint, _NO_TICKET)
             if ticket.until <= engine.clock():
-                ticket = yield from _fetch_ticket(engine, endpoint, attempts.until)
+                ticket = yield from fetch_ticket(engine, endpoint, attempts.until)
         if ticket.epoch:
             if attempts.in_doubt:
                 writer.doubted = True
@@ -147,7 +149,7 @@ def _steady_fields(ticket: Ticket, writer: bytes, doubted: bool) -> bytes:
     return fields.SerializeToString()
 
 
-def _fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket]:
+def fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket]:
     """Ask an endpoint for a ticket for retry-safe writes; raises CallError to try again."""
     try:
         given = decode(pb.Ticket, (yield Send(endpoint, WRITES_BEGIN, b"", deadline, ())))
@@ -163,6 +165,7 @@ def _fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket
     ticket = Ticket(given.epoch, given.since, engine.clock() + seconds)
     engine.writers.tickets[endpoint] = ticket
     engine.writers.level = given.level
+    engine.writers.clock_offset = given.time_ns / 1e9 - engine.clock() if given.time_ns else None
     return ticket
 
 

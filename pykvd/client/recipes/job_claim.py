@@ -26,8 +26,8 @@ from pykvd.pb.writes_pb2 import WriteRequest
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.recipes.rewrites import ClaimedItem
     from pykvd.client.locks.tenures import Tenure
+    from pykvd.client.recipes.rewrites import ClaimedItem
     from pykvd.client.values import TxnResult
     from pykvd.pb.rpc_pb2 import TxnResponse
 

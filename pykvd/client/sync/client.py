@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan, Signal
     from pykvd.client.inputs.arguments import Data, HasId
     from pykvd.client.inputs.requests import Skip
-    from pykvd.client.options import RangeOptions
     from pykvd.client.locks.acquisitions import OnLost
+    from pykvd.client.options import RangeOptions
     from pykvd.client.recipes.mirror import OnChange
     from pykvd.client.recipes.stm import Isolation
     from pykvd.client.services.read_cache import ReadCache

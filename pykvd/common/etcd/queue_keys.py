@@ -14,8 +14,18 @@ FAILED: Final = b"__failed/"
 #: The longest queue prefix whose every beginning counts as a possible namespace. The work for an
 #: item grows with the square of this length.
 PREFIX_MAX: Final = 512
-#: The watch filter of an idle worker (docs/reference/extensions.md); etcd ignores it.
+#: The watch filters of idle workers (docs/reference/extensions.md); etcd ignores them. Workers of
+#: 0.15.0 use the first on `NAME/`, and later ones the second on `NAME#/`.
 FREE_ITEMS: Final = 100
+QUEUE_WORK: Final = 101
+
+#: All keys of the queue NAME begin with NAME and this, followed by one of the parts below or by
+#: another that members need not know (`client/queues`).
+FOLDER: Final = b"#/"
+READY: Final = b"ready/"
+DUE: Final = b"due/"
+RUN: Final = b"run/"
+WORKER: Final = b"worker/"
 
 # Matches the end of a key that a queue has made: the time and random digits, the time again in a
 # priority queue, and the suffix of an item that was put back.
@@ -48,6 +58,11 @@ def item_keys(key: bytes) -> list[bytes]:
         return [key]
     marks = _HIDING.finditer(key, 0, PREFIX_MAX + len(CLAIMS))
     return [key, *(key[: mark.start()] + key[mark.end() :] for mark in marks)]
+
+
+def old_prefix(folder: bytes) -> bytes:
+    """Given `NAME#/`, return `NAME/`, where releases up to 0.15.0 put the queue's items."""
+    return folder.removesuffix(FOLDER) + b"/"
 
 
 def is_watchable(prefix: bytes) -> bool:

@@ -38,7 +38,7 @@ from pykvd.store.auth.tokens import DEFAULT_TTL, SimpleTokens, Tokens
 from pykvd.store.lessor import MAX_TTL, Lessor
 from pykvd.store.membership import MemberChange, Membership
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
-from pykvd.store.mvcc.operations import CONVERTERS, DeleteOp, PutOp, TxnOp
+from pykvd.store.mvcc.operations import CONVERTERS, DeleteOp, PutOp, TakeOp, TxnOp
 from pykvd.store.mvcc.reads import ranges_of
 from pykvd.store.mvcc.revision_times import Entry, RevisionTimes
 from pykvd.store.mvcc.store import Events, Store
@@ -353,6 +353,8 @@ class Applier:
         store = self.store
         if not txn.is_small(store, request):
             budget = Budget(store.step, self._fits)
+            if isinstance(request, TakeOp):
+                return self._begin(self._written(self._take(request, budget), budget))
             return self._begin(self._written(self._txn_in_steps(request, budget), budget))
         succeeded = txn.decide(store, request)
         ops = request.success if succeeded else request.failure
@@ -370,6 +372,22 @@ class Applier:
         if self.quotas.by_prefix:
             yield from self.quota_check.operations(txn.operations_of(branch), budget)
         return (yield from txn.run_in_steps(self.store, branch, self._writer, budget))
+
+    def _take(self, request: TakeOp, budget: Budget) -> Work[list[bytes]]:
+        """Run a take like any Txn, except that its many deletions are one operation."""
+        ops = request.success
+        txn.check_ops(self.store, ops[request.moved :], [], self._writer, None)
+        if self.quotas.by_prefix:
+            deletions = [DeleteOp(key, b"", prev_kv=False) for key in request.deleted]
+            yield from self.quota_check.operations([*deletions, *ops], budget)
+            yield from self.quotas.prepare(request.deleted, budget)
+        self._writer.delete(request.deleted)
+        branch = txn.Branch(succeeded=True, ops=ops, nested=[])
+        pieces = yield from txn.run_in_steps(self.store, branch, self._writer, budget)
+        rest = pieces[1 + request.moved :]
+        del pieces[1:]
+        budget.keep(pieces, request.response)
+        return pieces + rest
 
     def read_txn(self, request: TxnOp) -> bytes | None:
         """Run a read-only transaction without the Raft log, and return its response.

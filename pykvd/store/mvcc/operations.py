@@ -157,6 +157,24 @@ class TxnOp:
         )
 
 
+class TakeOp(TxnOp):
+    """The Txn that a queue worker's take stands for (`store/apply/taking.py`).
+
+    It deletes the live keys `deleted`, puts the `moves`, and then runs the `rest`. `response`
+    stands for the responses of the deletions and moves.
+    """
+
+    __slots__ = ("deleted", "moved", "response")
+
+    def __init__(
+        self, deleted: list[bytes], moves: list["Op"], rest: list["Op"], response: bytes
+    ) -> None:
+        super().__init__([], moves + rest, [], single_keys=False)
+        self.deleted = deleted
+        self.moved = len(moves)
+        self.response = response
+
+
 Op = RangeOp | PutOp | DeleteOp | TxnOp | None
 
 

@@ -75,7 +75,9 @@ class Offered:
         self.watch = watch.watch
         kv = make_kv(node, space, access, 128, answers)
         logins = SimulatedPasswords(world.rng)
-        writes = WritesService(applier, kv, lease, node.writes.proposals.admission.largest)
+        writes = WritesService(
+            applier, kv, lease, node.writes.proposals.admission.largest, local.machine.time_ns
+        )
         services = (
             writes,
             kv,

@@ -8,8 +8,8 @@ from pykvd.client.aio import acquisition
 from pykvd.client.core.watching import WatchPosition
 from pykvd.client.history import reverting, undoing_prefix
 from pykvd.client.locks import acquisitions, barrier, election, leading, line
-from pykvd.client.recipes import claim, items, job_claim, queue, rewrites
 from pykvd.client.locks.contender import ContenderKey
+from pykvd.client.recipes import claim, items, job_claim, queue, rewrites
 from pykvd.client.recipes.queue_names import NameChecks
 from pykvd.client.recipes.waiting import commit
 from pykvd.client.txn import Draft, put, version

@@ -1,0 +1,125 @@
+"""Works out what a *take* changes: a worker's write that ends finished jobs and takes new ones.
+
+`Take` in protos/writes.proto describes the request. A job has a payload and one *marker*, a small
+key whose place is the job's state. The request's Txn gives only the prefixes of those keys; this
+module completes them from the store. Its results are part of feature level 7.
+"""
+
+from typing import Final, NamedTuple
+
+from pykvd.common.etcd.keyrange import prefix_end
+from pykvd.common.etcd.protowire import RESPONSE_RANGE
+from pykvd.pb.writes_pb2 import Take
+from pykvd.store.apply.permissions import Caller
+from pykvd.store.auth.store import AuthStore
+from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TakeOp, TxnOp
+from pykvd.store.mvcc.reads import encode_totals, op_header, op_prefix
+from pykvd.store.mvcc.record import parse
+from pykvd.store.mvcc.store import Store
+
+#: The most jobs that one take may end, and the most that it may take.
+JOBS_MAX: Final = 256
+#: The most comparisons of a take. They are evaluated without a pause for other requests.
+COMPARISONS_MAX: Final = 8
+#: A take stops before the job that would bring the keys and values that it reads and writes above
+#: this size. The first job is always taken.
+BYTES_MAX: Final = 512 << 10
+
+
+class Template(NamedTuple):
+    """The success branch of a take: three prefixes, and the ordinary operations after them."""
+
+    ready: bytes
+    jobs: bytes
+    #: Empty if the take deletes the jobs instead of marking them as running.
+    running: bytes
+    rest: list[Op]
+
+    @property
+    def prefixes(self) -> list[bytes]:
+        """The prefixes of all keys that the take itself changes."""
+        return [each for each in (self.ready, self.jobs, self.running) if each]
+
+
+def template_of(request: TxnOp) -> Template | None:
+    """Split the success branch of a take; None if it does not begin with the prefixes."""
+    match request.success:
+        case [DeleteOp() as ready, RangeOp() as jobs, PutOp() as running, *rest]:
+            return Template(ready.key, jobs.key, running.key, rest)
+        case [DeleteOp() as ready, DeleteOp() as deleted, *rest]:
+            return Template(ready.key, deleted.key, b"", rest)
+    return None
+
+
+def is_valid(template: Template, request: TxnOp, take: Take) -> bool:
+    """Whether a take is within its limits, and can change no key twice."""
+    if max(take.count, len(take.finished)) > JOBS_MAX:
+        return False
+    if len(request.compare) > COMPARISONS_MAX or any(each.range_end for each in request.compare):
+        return False
+    prefixes = template.prefixes
+    if any(sum(each.startswith(prefix) for each in prefixes) > 1 for prefix in prefixes):
+        return False
+    for op in request.success:
+        if op is None or isinstance(op, TxnOp) or (isinstance(op, DeleteOp) and op.range_end):
+            return False
+    written = (op.key for op in template.rest if isinstance(op, PutOp | DeleteOp))
+    return not any(key.startswith(tuple(prefixes)) for key in written)
+
+
+def finished_bytes(template: Template, take: Take) -> int:
+    """The size of the keys that ending the finished jobs deletes."""
+    prefixes = len(template.jobs) + len(template.running)
+    return len(take.finished) * prefixes + 2 * sum(map(len, take.finished))
+
+
+def check_prefixes(auth: AuthStore, caller: Caller, template: Template) -> None:
+    """Raise unless the caller may use the whole prefixes, so that a refusal reveals no key."""
+    for prefix in (template.ready, template.jobs):
+        auth.check_read(caller, prefix, prefix_end(prefix))
+    for prefix in template.prefixes:
+        auth.check_write(caller, prefix, prefix_end(prefix))
+
+
+def completed(store: Store, template: Template, take: Take) -> TakeOp:
+    """Return the changes that a take makes in the store's present state, and its response."""
+    ready, jobs, running, rest = template
+    live = store.index.live
+    ended = (prefix + job_id for prefix in (jobs, running) if prefix for job_id in take.finished)
+    deleted = dict.fromkeys(key for key in ended if key in live)
+    end = ready + take.before if take.before else prefix_end(ready)
+    markers, unread = store.index.first_keys(ready, end, take.count or 1)
+    has_more = unread is not None or len(markers) > take.count
+    moves: list[Op] = []
+    marker_records: list[bytes] = []
+    job_records: list[bytes] = []
+    size = 0
+    for marker in markers[: take.count]:
+        job_id = marker[len(ready) :]
+        job = jobs + job_id
+        marker_record = store.get(marker) or b""
+        job_record = None if job in deleted else store.get(job)
+        added = 2 * len(marker_record) + len(running) + len(job_record or b"")
+        if size and size + added > BYTES_MAX:
+            has_more = True
+            break
+        size += added
+        deleted[marker] = None
+        if job_record is None:
+            continue
+        marker_records.append(marker_record)
+        job_records.append(job_record)
+        if running:
+            value = parse(marker_record).value
+            moves.append(PutOp(running + job_id, value, 0, False, False, False))
+        else:
+            deleted[job] = None
+    header = op_header(store.revision + 1 if deleted else store.revision)
+    response = _range_response(header, marker_records, has_more=has_more)
+    response += _range_response(header, job_records, has_more=False)
+    return TakeOp(list(deleted), moves, rest, response)
+
+
+def _range_response(header: bytes, records: list[bytes], *, has_more: bool) -> bytes:
+    body = b"".join([header, *records, encode_totals(has_more, len(records))])
+    return op_prefix(RESPONSE_RANGE, len(body)) + body
