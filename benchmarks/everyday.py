@@ -98,7 +98,7 @@ def _schedule(site: _Site) -> _Steps:
         stop.set()
 
     function = run if site.is_blocking else run_async
-    yield site.db.schedule(f"schedule/{next(_numbers)}", "0 3 * * *", function, stop=stop)
+    yield site.db.schedule(f"schedule/{next(_numbers)}", 86_400, function, stop=stop)
 
 
 def _register(site: _Site) -> _Steps:

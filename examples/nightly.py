@@ -2,7 +2,8 @@
 
     python nightly.py & python nightly.py  # PYKVD_URL names a cluster
 
-A run that fails, or loses its process or its lock, is repeated. After downtime the job runs once.
+The first run is at the next 3:00. A run that fails, or loses its process or its lock, is repeated.
+After downtime the job runs once. `pykvctl schedule status schedules/report` shows the last run.
 """
 
 import logging

@@ -56,6 +56,7 @@ ROOT = Group(
         "top": f"{_PACKAGE}.top:top",
         "quota": f"{_PACKAGE}.quota:quota",
         "queue": f"{_PACKAGE}.queue:queue",
+        "schedule": f"{_PACKAGE}.schedule:schedule",
         "slow": f"{_PACKAGE}.load:slow",
         "backup": f"{_PACKAGE}.backup:backup",
         "ui": f"{_PACKAGE}.ui:ui",

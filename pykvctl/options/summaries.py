@@ -81,6 +81,8 @@ SUMMARIES = {
     "role grant-permission": "Grants a key to a role",
     "role list": "Lists all roles",
     "role revoke-permission": "Revokes a key from a role",
+    "schedule list": "Lists the schedules below a prefix",
+    "schedule status": "Shows a schedule's last run and its next time",
     "set": "v2: sets a key",
     "setdir": "v2: prints its replacement",
     "slow": "Lists the recent slow requests of all members",

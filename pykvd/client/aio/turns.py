@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from pykvd.client.aio.lease import Lease
     from pykvd.client.aio.runner import Runner
     from pykvd.client.recipes.claim import Claim
-    from pykvd.client.recipes.scheduling import Schedule
     from pykvd.client.recipes.turns import Turn
     from pykvd.client.recipes.working import Worker
+    from pykvd.client.schedules.scheduling import Schedule
     from pykvd.client.txn import Condition
 
 U = TypeVar("U", bound="Turn")

@@ -880,33 +880,36 @@ class Client:
     def schedule(
         self,
         name: Data,
-        when: timedelta | str,
+        when: Duration | str,
         function: Callable[[datetime, Condition], object],
         *,
         tz: tzinfo = UTC,
+        attempts: int | None = None,
         stop: Signal | None = None,
     ) -> None:
         """Run `function` once in each period, however many processes make this call.
 
-        The present period runs at once if it has had no run, also at the very first start; earlier
-        periods are skipped. A run that raises, or loses its process or its lock, is repeated.
+        A new or changed cron expression waits for its next time. Otherwise the present period runs
+        at once if it has had no run; earlier periods are skipped. A run that raises is repeated
+        after pauses that double from 10 s, and one that loses its process or its lock at once.
         Outages and a full store are logged and outlasted; only permanent errors are raised.
 
         Args:
             name: of the schedule, whose keys are below it.
-            when: a cron expression with five fields, such as `"0 3 * * *"`; or the length of a
-                period, counted from 1970 in UTC.
+            when: a cron expression, such as `"0 3 * * *"` or `"@daily"`; or the length of a
+                period, counted from 1970 in UTC, as a timedelta or in seconds.
             function: is called with the start of the period, and with a condition for transactions
                 that holds while this run has the schedule's lock.
             tz: the time zone of the cron expression, and of the period's start.
+            attempts: the most runs in one period, by all processes; a lost process uses one too.
             stop: an event that makes this call return. A run that has begun is finished first.
 
         """
-        from pykvd.client.recipes.periods import Periods  # noqa: PLC0415 - starts sooner
-        from pykvd.client.recipes.scheduling import Schedule  # noqa: PLC0415
+        from pykvd.client.schedules.periods import Periods  # noqa: PLC0415 - starts sooner
+        from pykvd.client.schedules.scheduling import Schedule  # noqa: PLC0415
 
         functions.check("function", function)
-        schedule = Schedule(name, Periods(when, tz), self._session(TTL), stop)
+        schedule = Schedule(name, Periods(when, tz), attempts, self._session(TTL), stop)
         turns.schedule(self._runner, schedule, function)
 
     def register(

@@ -98,15 +98,22 @@ def test_the_worker_example_ends_if_its_embedded_store_is_gone(workers, tmp_path
     assert process.wait(PATIENCE) == 1
 
 
-def test_a_program_without_logging_still_sees_its_failed_runs(workers):
+LONG_AGO = '{"format": 1, "period": "2020-01-01T03:00:00+00:00"}'
+
+
+def test_a_program_without_logging_still_sees_its_failed_runs(db, workers):
+    db.put("schedules/report/last-run", LONG_AGO)
     workers.start("nightly.py", "logging.basicConfig(level=logging.INFO)", "del put")
     workers.wait_for("NameError")
 
 
-def test_the_nightly_example_makes_the_report_of_the_last_three_o_clock(db, workers):
+def test_the_nightly_example_makes_the_report_that_it_has_missed(db, workers):
+    db.put("schedules/report/last-run", LONG_AGO)
     for _ in range(2):
         workers.start("nightly.py")
-    wait_until(lambda: db.get("schedules/report/last-run"), "a run", PATIENCE)
+    wait_until(
+        lambda: "2020-01-01T" not in db.get_text("schedules/report/last-run"), "a run", PATIENCE
+    )
     run = db.get_json("schedules/report/last-run")
     assert run["period"].endswith("T03:00:00+00:00")
     assert db.get(f"reports/{run['period']}").version == 1

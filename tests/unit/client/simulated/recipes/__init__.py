@@ -7,6 +7,7 @@ from tests.unit.client.simulated.recipes import (
     locks,
     neighbours,
     queues,
+    schedules,
     standing,
     turns,
     writes,
@@ -33,6 +34,6 @@ SCENARIOS = {
     "rewritten job": writes.Rewriting,
     "neighbours": neighbours.Neighbouring,
     "work": turns.Working,
-    "schedule": turns.Scheduling,
+    "schedule": schedules.Scheduling,
     "settings": following.Configuring,
 }

@@ -1,11 +1,9 @@
 """The calls that run a function again and again: `work` and `schedule`."""
 
-import json
 import threading
-from datetime import timedelta
 from functools import partial
 
-from pykvd.client import errors, put
+from pykvd.client import errors
 from pykvd.client.recipes.turns import TTL
 from tests.unit.client.simulated.plan import BARE
 from tests.unit.client.simulated.recipes.scenario import Scenario, Violation, require
@@ -96,39 +94,3 @@ class Working(_Turning):
 
     def keeps(self, kv):
         return kv.key.startswith(self.base + b"__failed/")
-
-
-class Scheduling(_Turning):
-    """Recorded periods only rise, and no run writes for a period that is recorded already."""
-
-    method = "schedule"
-
-    async def round(self, actor, seconds=None):
-        async def run(period, held):
-            await actor.sleep(self.rng.uniform(0, 0.5))
-            if self.run.is_stormy and self.rng.random() < 0.2:
-                raise KeyError
-            await actor.do(
-                actor.client.txn().when(held).then(put("made", period.isoformat())).commit
-            )
-
-        schedule = partial(self.make, actor, "s", timedelta(seconds=3), actor.function(run))
-        await self.until_stop(actor, schedule, seconds or self.rng.uniform(0, 5))
-
-    async def finish(self, actor, role):
-        since = self.history.now(self.base + b"s/last-run")
-        while self.history.now(self.base + b"s/last-run") == since:
-            await self.round(actor, 5)
-
-    async def conclude(self):
-        recorded = made = ""
-        for change in self.history:
-            if change.kv.key == self.base + b"made":
-                made = change.kv.value.decode()
-                require(made > recorded, f"the period {made} runs again")
-            elif change.kv.key == self.base + b"s/last-run":
-                recorded = json.loads(change.kv.value)["period"]
-                require(recorded == made, f"the period {recorded} is recorded without its run")
-
-    def keeps(self, kv):
-        return kv.key in {self.base + b"made", self.base + b"s/last-run"}

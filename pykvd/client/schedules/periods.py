@@ -1,0 +1,127 @@
+"""Divides time into the periods of a schedule. No I/O, and no clock.
+
+Moments are compared in UTC, because Python compares two times of one zone by their faces alone.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
+from typing import TYPE_CHECKING, Final
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from pykvd.client.inputs import arguments
+from pykvd.common.gotext.durations import format_as_typed, from_timedelta
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from pykvd.common.clocks import Duration
+
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_CRON_FIELDS: Final = 5
+_LONGEST: Final = timedelta(days=36_500)
+_NICKNAMES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+
+
+class Periods:
+    """The periods of a length or of a cron expression. Raises TypeError or ValueError."""
+
+    def __init__(self, when: Duration | str, tz: tzinfo) -> None:
+        self.tz = _checked_zone(tz)
+        self.zone = _name_of(self.tz)
+        """The name of the time zone, which is the same in every process."""
+        self.is_cron = isinstance(when, str)
+        self._when = _cron_expression(when) if isinstance(when, str) else _length(when)
+
+    @property
+    def expression(self) -> str:
+        """The five fields of the cron expression, or a length as in `every 1h`."""
+        if isinstance(self._when, str):
+            return self._when
+        return f"every {format_as_typed(from_timedelta(self._when))}"
+
+    def around(self, now: datetime) -> tuple[datetime, datetime]:
+        """Return the start and the end of the period that contains `now`; all three are in UTC."""
+        if isinstance(self._when, timedelta):
+            start = now - (now - EPOCH) % self._when
+            return start, start + self._when
+        # Within an hour that the clocks repeat, the search backwards can miss the latest start.
+        for start in self._starts(self._when, now, reverse=True):
+            if start <= now:
+                latest = start
+                for end in self._starts(self._when, start, reverse=False):
+                    if end > now:
+                        return latest, end
+                    latest = max(latest, end)
+        raise ValueError(f"when: {self._when!r} matches no date")
+
+    def _starts(self, expression: str, origin: datetime, *, reverse: bool) -> Iterator[datetime]:
+        try:
+            from cronsim import CronSim, CronSimError  # noqa: PLC0415 - an extra of pykvd-client
+        except ModuleNotFoundError as missing:
+            text = "a cron expression needs cronsim: install the extra `cron` of pykvd-client"
+            raise ModuleNotFoundError(text, name=missing.name) from None
+        try:
+            matches = CronSim(_with_ranges(expression), origin.astimezone(self.tz), reverse)
+        except CronSimError as error:
+            raise ValueError(f"when: {expression!r} is no cron expression: {error}") from None
+        return (each.astimezone(UTC) for each in matches)
+
+
+def _with_ranges(expression: str) -> str:
+    """Write the stars of minute and hour as ranges, unless the expression names every hour.
+
+    cronsim adjusts for daylight saving only if neither field begins with a star. Without that,
+    `*/20 2 * * *` would not run when the clocks skip 2:00, and run again when they repeat it.
+    """
+    minute, hour, days = expression.split(maxsplit=2)
+    if hour in {"*", "*/1"}:
+        return expression
+    return f"{minute.replace('*', '0-59')} {hour.replace('*', '0-23')} {days}"
+
+
+def _cron_expression(text: str) -> str:
+    fields = _NICKNAMES.get(text.strip().lower(), text).split()
+    # With a sixth field for seconds, cronsim skips a run when daylight saving begins.
+    if len(fields) != _CRON_FIELDS:
+        raise ValueError(
+            f"when: expected five fields as in '0 3 * * *', one of {', '.join(_NICKNAMES)}, "
+            "a timedelta, or a number of seconds"
+        )
+    return " ".join(fields)
+
+
+def _length(given: object) -> timedelta:
+    length = timedelta(seconds=arguments.seconds("when", given, _LONGEST.total_seconds()))
+    if not length:
+        raise ValueError("when: expected at least a microsecond")
+    return length
+
+
+def _checked_zone(tz: object) -> tzinfo:
+    """Return a zone that gives each date its own offset; a zone of pytz keeps a single offset."""
+    if not isinstance(tz, tzinfo):
+        raise TypeError(f"tz: expected a time zone such as a ZoneInfo, got {type(tz).__name__}")
+    name = getattr(tz, "zone", None)
+    if not (hasattr(tz, "localize") and name) or name == "UTC":
+        return tz
+    try:
+        return ZoneInfo(name)
+    except ZoneInfoNotFoundError:
+        raise ValueError(f"tz: zoneinfo does not know {name!r}: install tzdata") from None
+
+
+def _name_of(tz: tzinfo) -> str:
+    if isinstance(tz, ZoneInfo) and tz.key:
+        return tz.key
+    # The text of other zones may contain a path or a memory address, so name their offsets.
+    offsets = (datetime(2025, month, 1, tzinfo=tz).utcoffset() for month in (1, 7))
+    return "/".join(dict.fromkeys(str(timezone(each or timedelta())) for each in offsets))

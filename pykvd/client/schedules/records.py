@@ -1,0 +1,196 @@
+"""The keys in which the processes of a schedule share what has run.
+
+| key | value |
+| --- | --- |
+| `<name>/last-run` | a `Record` |
+| `<name>/last-attempt` | an `Attempt`, from the start of a run until a run succeeds |
+| `<name>/lock/...` | the lock that a run holds |
+
+Both values are JSON objects with `"format": 1` and the fields of their class; times are ISO 8601.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, replace
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from pykvd.client import errors
+from pykvd.client.core.misuse import quoted
+from pykvd.client.inputs import arguments
+from pykvd.client.recipes.waiting import commit, pair_of
+from pykvd.client.txn import Draft, get
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.values import KeyValue
+
+T = TypeVar("T")
+
+FORMAT: Final = 1
+RECORD: Final = b"/last-run"
+ATTEMPT: Final = b"/last-attempt"
+NO_REPORT: Final = "the run has not reported its end: it was interrupted, or lost its lock"
+
+
+@dataclass(frozen=True)
+class Run:
+    """One call of a schedule's function."""
+
+    period: datetime
+    """The start of the period for which the function was called."""
+    host: str
+    pid: int
+    started: datetime | None = None
+    """None for a run of pykvd 0.15.0."""
+    seconds: float | None = None
+    """How long the function took; None if it has not reported its end."""
+    error: str | None = None
+
+
+@dataclass(frozen=True)
+class Record:
+    """How far a schedule has come. pykvd 0.15.0 writes only `period`, `host` and `pid`."""
+
+    period: datetime
+    """The latest period that has run, or was passed over by a new expression; it never falls."""
+    host: str
+    """With `pid`, the process that has set `period`."""
+    pid: int
+    run: Run | None
+    """The last successful run."""
+    expression: str | None
+    zone: str | None
+    next_run: datetime | None
+
+
+@dataclass(frozen=True)
+class Attempt:
+    """The latest attempt at a period that has had no successful run."""
+
+    run: Run
+    count: int
+    """The attempts at this period, including this one."""
+    pause: float
+    """The seconds of the latest pause in this period; 0 until an attempt has raised."""
+    retry_at: datetime
+    """The earliest time of a further attempt; `period_end` if there will be none."""
+    period_end: datetime
+    previous: Run | None
+    """The failed run before this attempt, which may belong to an earlier period."""
+    expression: str
+    zone: str
+
+    @property
+    def failed_run(self) -> Run:
+        """The run with its error, given that it no longer holds the lock."""
+        return self.run if self.run.error else replace(self.run, error=NO_REPORT)
+
+
+@dataclass(frozen=True)
+class State:
+    """The keys of a schedule as of one revision."""
+
+    record: Record | None
+    record_revision: int
+    attempt: Attempt | None
+    attempt_revision: int
+    is_locked: bool
+
+
+class Keys:
+    """The keys of the schedule with this name."""
+
+    def __init__(self, name: arguments.Data) -> None:
+        self.name = arguments.key("name", name).removesuffix(b"/")
+        self.record = self.name + RECORD
+        self.attempt = self.name + ATTEMPT
+        self.lock = self.name + b"/lock"
+
+    def read(self, engine: Engine) -> Plan[State]:
+        """Read the keys; raises NameConflict for a value that no schedule has written."""
+        holders = get(self.lock + b"/", prefix=True, limit=1)
+        done = yield from commit(engine, Draft().then(get(self.record), get(self.attempt), holders))
+        record_pair, attempt_pair, holder = map(pair_of, done.responses)
+        record = self._decoded(record_pair, _record)
+        attempt = self._decoded(attempt_pair, _attempt)
+        # A process of pykvd 0.15.0 leaves the attempt's key behind when its run succeeds.
+        if attempt and record and record.run and record.run.period >= attempt.run.period:
+            attempt = None
+        return State(
+            record,
+            record_pair.mod_revision if record_pair else 0,
+            attempt,
+            attempt_pair.mod_revision if attempt_pair else 0,
+            # A key without a lease, as an import leaves it, is for the lock to report.
+            is_locked=bool(holder and holder.lease),
+        )
+
+    def _decoded(self, pair: KeyValue | None, parse: Callable[[dict[str, Any]], T]) -> T | None:
+        if pair is None:
+            return None
+        try:
+            fields = json.loads(pair.value)
+            if fields["format"] == FORMAT:
+                return parse(fields)
+        except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+            pass
+        raise errors.NameConflict(
+            f"the schedule {quoted(self.name)} cannot read {quoted(pair.key)}: another program or "
+            "a later release has written it; delete the key, or choose another name"
+        )
+
+
+def encoded(value: Record | Attempt) -> str:
+    """Return the JSON that is stored for a record or an attempt."""
+    return json.dumps({"format": FORMAT, **asdict(value)}, default=datetime.isoformat)
+
+
+def _record(fields: dict[str, Any]) -> Record:
+    period = _time(fields["period"])
+    host = str(fields.get("host", ""))
+    pid = int(fields.get("pid", 0))
+    if "expression" not in fields:
+        return Record(period, host, pid, Run(period, host, pid), None, None, None)
+    run = _optional(_run, fields["run"])
+    next_run = _time(fields["next_run"])
+    return Record(period, host, pid, run, str(fields["expression"]), str(fields["zone"]), next_run)
+
+
+def _attempt(fields: dict[str, Any]) -> Attempt:
+    return Attempt(
+        run=_run(fields["run"]),
+        count=int(fields["count"]),
+        pause=float(fields["pause"]),
+        retry_at=_time(fields["retry_at"]),
+        period_end=_time(fields["period_end"]),
+        previous=_optional(_run, fields["previous"]),
+        expression=str(fields["expression"]),
+        zone=str(fields["zone"]),
+    )
+
+
+def _run(fields: dict[str, Any]) -> Run:
+    return Run(
+        period=_time(fields["period"]),
+        host=str(fields["host"]),
+        pid=int(fields["pid"]),
+        started=_optional(_time, fields["started"]),
+        seconds=_optional(float, fields["seconds"]),
+        error=_optional(str, fields["error"]),
+    )
+
+
+def _optional(parse: Callable[[Any], T], value: object) -> T | None:
+    return None if value is None else parse(value)
+
+
+def _time(text: str) -> datetime:
+    moment = datetime.fromisoformat(text)
+    if moment.tzinfo is None:
+        raise ValueError("a time needs an offset")
+    return moment

@@ -1,0 +1,330 @@
+"""Decides when a call of `schedule` runs its function, and stores the outcome.
+
+A run takes the schedule's lock, stores its attempt, and calls the function. A success is recorded,
+and deletes the attempt; a failure adds its error and a pause to the attempt. A period is due only
+if it is later than the last successful run, so no clock can make a period run twice.
+
+A cron expression that is new to the record passes over the period in which its call began. Calls
+that had begun earlier ignore that, so a new release of a program takes no run from the old one.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Final, Generic
+
+from pykvd.client import errors
+from pykvd.client.core.engine import prefix_of
+from pykvd.client.core.misuse import quoted
+from pykvd.client.inputs import arguments
+from pykvd.client.locks.mutex import Mutex
+from pykvd.client.recipes.session import L
+from pykvd.client.recipes.turns import Pace
+from pykvd.client.recipes.waiting import commit_spare
+from pykvd.client.runtime.log import jobs_logger
+from pykvd.client.schedules.periods import EPOCH
+from pykvd.client.schedules.records import Attempt, Keys, Record, Run, encoded
+from pykvd.client.services.error_texts import error_text
+from pykvd.client.txn import Draft, delete, mod_revision, put
+from pykvd.common import clocks
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.client.core.steps import Plan, Signal
+    from pykvd.client.recipes.session import Session
+    from pykvd.client.schedules.periods import Periods
+    from pykvd.client.schedules.records import State
+    from pykvd.client.txn import Condition
+
+STANDBY_POLL: Final = 1.0
+"""Seconds between two looks at a run that another process makes."""
+IDLE_POLL: Final = 60.0
+"""The most seconds between two looks at the clock and at the keys, since both can be set."""
+FIRST_PAUSE: Final = 10.0
+"""Seconds after a period's first failure, or a tenth of the period if that is less."""
+SKEW: Final = timedelta(minutes=1)
+"""Clocks that differ by less are not reported."""
+
+
+def _now() -> datetime:
+    return EPOCH + timedelta(microseconds=clocks.time_ns() // 1000)
+
+
+class Schedule(Generic[L]):
+    """One call of `schedule`; `begin` and `end` surround each call of its function."""
+
+    def __init__(
+        self,
+        name: arguments.Data,
+        periods: Periods,
+        attempts: int | None,
+        session: Session[L],
+        stop: Signal | None,
+    ) -> None:
+        self._keys = Keys(name)
+        self._what = f"the schedule {quoted(self._keys.name)}"
+        self._periods = periods
+        self._limit = None if attempts is None else arguments.integer("attempts", attempts, 1)
+        self._session = session
+        self._engine = session.engine
+        self.pace = Pace(self._engine, self._what, stop)
+        self._lock = Mutex(self._keys.lock, session)
+        #: The start and the end of the period in which this call began.
+        self._first, self._first_end = periods.around(_now())
+        self._has_started = False
+        self._passes_first = False
+        """Whether the first period had begun before any process asked for this expression."""
+        self._reported_loss: Run | None = None
+        self._attempt: Attempt
+        """The attempt of this process, from `begin` to `end`."""
+        self._began = 0.0
+
+    @property
+    def acquired(self) -> bool:
+        """Whether this process has the schedule's lock."""
+        return self._lock.acquired
+
+    def abandon(self) -> Plan[None]:
+        """Give up the lock without recording a run."""
+        return self._lock.abandon()
+
+    def held(self) -> Condition:
+        """A condition that holds while the present run has the lock."""
+        return self._lock.held()
+
+    # Before a run
+
+    def begin(self) -> Plan[datetime | None]:
+        """Take the lock and return the period if one is due; else wait a while, and return None."""
+        try:
+            attempt = yield from self.pace.unless_stopped(self._win_attempt(), lambda: True)
+        except errors.EtcdError as error:
+            yield from self.abandon()
+            yield from self.pace.outlast(error)
+            return None
+        # A stored attempt counts against the limit, so a later stop does not prevent its run.
+        if attempt and self.pace.goes_on() and (yield from self._store_attempt(attempt)):
+            self._attempt = replace(attempt, run=replace(attempt.run, started=self._local(_now())))
+            self._began = self._engine.clock()
+            return attempt.run.period.astimezone(self._periods.tz)
+        yield from self.abandon()
+        return None
+
+    def _win_attempt(self) -> Plan[Attempt | None]:
+        state = yield from self._keys.read(self._engine)
+        if not self._has_started:
+            state = yield from self._start(state)
+        now = _now()
+        if (due := self._next_run(state, now)) > now:
+            self.pace.succeeded()
+            self._report_obstacles(state, now)
+            yield from self.pace.sleep(min((due - now).total_seconds(), IDLE_POLL))
+            return None
+        self._lock = Mutex(self._keys.lock, self._session.another())
+        if state.is_locked or not (yield from self._lock.acquire(None, blocking=False)):
+            end = self._periods.around(now)[1]
+            yield from self.pace.sleep(min((end - now).total_seconds(), STANDBY_POLL))
+            return None
+        state = yield from self._keys.read(self._engine)  # another process may have run meanwhile
+        now = _now()
+        return self._new_attempt(state.attempt, now) if self._next_run(state, now) <= now else None
+
+    def _start(self, state: State) -> Plan[State]:
+        """Store this call's expression unless the record has it, and log the next run."""
+        is_new = False
+        while record := self._with_expression(state):
+            is_new = self._is_new(state.record)
+            unchanged = mod_revision(self._keys.record) == state.record_revision
+            draft = Draft().when(unchanged).then(put(self._keys.record, encoded(record)))
+            is_stored = yield from commit_spare(self._engine, draft, None)
+            state = replace(state, record=record)
+            if is_stored:
+                break
+            state = yield from self._keys.read(self._engine)
+        self._passes_first = self._is_passed(state.record)
+        self._has_started = True
+        now = _now()
+        next_run = self._shown(max(self._next_run(state, now), now))
+        if is_new and self._periods.is_cron:
+            text = "%s has a new expression, so its past time %s is not run; its next run is at %s"
+            jobs_logger().warning(text, self._what, self._shown(self._first), next_run)
+        else:
+            jobs_logger().info("the next run of %s is at %s", self._what, next_run)
+        return state
+
+    def _is_new(self, record: Record | None) -> bool:
+        """Whether the record lacks this call's expression; one of 0.15.0 counts as having it."""
+        ours = self._periods.expression, self._periods.zone
+        return record is None or (record.expression, record.zone) not in {ours, (None, None)}
+
+    def _is_passed(self, record: Record | None) -> bool:
+        """Whether a call that starts with this record leaves its first period alone."""
+        return self._periods.is_cron and record is not None and record.period >= self._first
+
+    def _with_expression(self, state: State) -> Record | None:
+        """Return the record that this call has to store at its start, if any."""
+        record = state.record
+        is_new = self._is_new(record)
+        if is_new and self._periods.is_cron and not self._is_passed(record):
+            record = self._raised(record, self._first)
+        if record is None or (record.expression and not is_new):
+            return None
+        is_due = not (self._is_passed(record) or _has_run(record, self._first))
+        return self._labelled(record, self._first if is_due else self._first_end)
+
+    def _next_run(self, state: State, now: datetime) -> datetime:
+        """Return when this call may run next; a time up to `now` means at once."""
+        period, end = self._periods.around(now)
+        is_passed = self._passes_first and period <= self._first
+        if is_passed or _has_run(state.record, period) or self._key_of_future(state, now):
+            return end
+        attempt = state.attempt
+        if attempt is None or attempt.run.period < period:
+            return period
+        # An attempt at a later period comes from another expression, or from a clock that is ahead.
+        if attempt.run.period > period or self._is_last(attempt.count):
+            return end
+        return min(attempt.retry_at, end)
+
+    def _is_last(self, count: int) -> bool:
+        return self._limit is not None and count >= self._limit
+
+    def _key_of_future(self, state: State, now: datetime) -> tuple[bytes, datetime] | None:
+        """Return a key whose period lies far ahead of this host's clock, and that period."""
+        if state.record and state.record.period - now > SKEW:
+            return self._keys.record, state.record.period
+        if state.attempt and state.attempt.run.period - now > SKEW:
+            return self._keys.attempt, state.attempt.run.period
+        return None
+
+    def _report_obstacles(self, state: State, now: datetime) -> None:
+        """Log a wrong clock or a lost last attempt, which no other process would report."""
+        if found := self._key_of_future(state, now):
+            jobs_logger().error(
+                "%s is blocked: %s has the period %s, and the time here is %s. Unless this clock "
+                "is behind, set the clock of the host that the key names, and delete the key",
+                self._what,
+                quoted(prefix_of(self._engine) + found[0]),
+                self._shown(found[1]),
+                self._shown(now),
+            )
+        attempt = state.attempt
+        if attempt and self._is_last(attempt.count) and not (state.is_locked or attempt.run.error):
+            if attempt.run != self._reported_loss:
+                text = "the last attempt of %s for %s has not reported its end, and is not repeated"
+                jobs_logger().error(text, self._what, self._shown(attempt.run.period))
+            self._reported_loss = attempt.run
+
+    def _new_attempt(self, last: Attempt | None, now: datetime) -> Attempt:
+        period, end = self._periods.around(now)
+        same_period = last if last and last.run.period == period else None
+        count = same_period.count + 1 if same_period else 1
+        return Attempt(
+            run=Run(self._local(period), socket.gethostname(), os.getpid(), self._local(now)),
+            count=count,
+            pause=same_period.pause if same_period else 0.0,
+            retry_at=self._local(end if self._is_last(count) else period),
+            period_end=self._local(end),
+            previous=last.failed_run if last else None,
+            expression=self._periods.expression,
+            zone=self._periods.zone,
+        )
+
+    # After a run
+
+    def end(self, failure: BaseException | None) -> Plan[None]:
+        """Store the run's outcome, and release the lock. An interrupt counts as a lost process."""
+        run = replace(self._attempt.run, seconds=round(self._engine.clock() - self._began, 3))
+        if failure is None:
+            if not (yield from self._through_outages(lambda: self._record_success(run))):
+                text = "the run of %s for %s is not recorded: it has lost its lock, or the store"
+                jobs_logger().warning(text, self._what, self._shown(run.period))
+        elif isinstance(failure, Exception):
+            yield from self._record_failure(run, failure)
+        yield from self.abandon()
+
+    def _record_success(self, run: Run) -> Plan[bool]:
+        """Return False if the run has lost its lock; then its guarded writes may have failed."""
+        keys = self._keys
+        tried_revision = None
+        # A call that starts meanwhile writes the record without the lock.
+        while (state := (yield from keys.read(self._engine))).record_revision != tried_revision:
+            tried_revision = state.record_revision
+            record = replace(self._raised(state.record, run.period), run=run)
+            value = encoded(self._labelled(record, self._attempt.period_end))
+            draft = Draft().when(self.held(), mod_revision(keys.record) == tried_revision)
+            draft.then(put(keys.record, value), delete(keys.attempt))
+            if (yield from commit_spare(self._engine, draft, None)):
+                return True
+        return False
+
+    def _record_failure(self, run: Run, failure: Exception) -> Plan[None]:
+        attempt = self._attempt
+        length = (attempt.period_end - run.period).total_seconds()
+        pause = 2 * attempt.pause or min(FIRST_PAUSE, length / 10)
+        retry_at = min(max(attempt.retry_at, _now() + timedelta(seconds=pause)), attempt.period_end)
+        is_repeated = retry_at < attempt.period_end
+        jobs_logger().warning(
+            "attempt %d of %s for %s has failed; %s at %s",
+            attempt.count,
+            self._what,
+            self._shown(run.period),
+            "the next is" if is_repeated else "it was the last, and the next period begins",
+            self._shown(retry_at),
+            exc_info=failure,
+        )
+        run = replace(run, error=error_text(failure))
+        failed = replace(attempt, run=run, pause=pause, retry_at=self._local(retry_at))
+        yield from self._store_attempt(replace(failed, previous=None))
+
+    # Writing
+
+    def _store_attempt(self, attempt: Attempt) -> Plan[bool]:
+        def store() -> Plan[bool]:
+            draft = Draft().when(self.held()).then(put(self._keys.attempt, encoded(attempt)))
+            return bool((yield from commit_spare(self._engine, draft, None)))
+
+        return self._through_outages(store)
+
+    def _through_outages(self, write: Callable[[], Plan[bool]]) -> Plan[bool]:
+        """Repeat a write until the store responds; after a stop, try once more and return False."""
+        while True:
+            try:
+                is_written = yield from write()
+            except errors.EtcdError as error:
+                is_last_try = not self.pace.goes_on()
+                yield from self.pace.outlast(error)
+                if is_last_try:
+                    return False
+            else:
+                self.pace.succeeded()
+                return is_written
+
+    def _raised(self, record: Record | None, period: datetime) -> Record:
+        """Return the record with `period`, unless it has a later one."""
+        if record and record.period > period:
+            return record
+        run = record.run if record else None
+        period = period.astimezone(UTC)
+        return Record(period, socket.gethostname(), os.getpid(), run, None, None, None)
+
+    def _labelled(self, record: Record, next_run: datetime) -> Record:
+        """Return the record with this call's expression."""
+        periods = self._periods
+        next_run = self._local(next_run)
+        return replace(record, expression=periods.expression, zone=periods.zone, next_run=next_run)
+
+    def _local(self, moment: datetime) -> datetime:
+        """Give a moment the zone's offset alone, because times of a ZoneInfo compare by faces."""
+        return datetime.fromisoformat(moment.astimezone(self._periods.tz).isoformat())
+
+    def _shown(self, moment: datetime) -> str:
+        return self._local(moment).isoformat(timespec="seconds")
+
+
+def _has_run(record: Record | None, period: datetime) -> bool:
+    return record is not None and record.run is not None and record.run.period >= period

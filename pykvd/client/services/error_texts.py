@@ -1,0 +1,19 @@
+"""The text that is stored for an exception of a program's job or scheduled run."""
+
+from __future__ import annotations
+
+import re
+import traceback
+from typing import Final
+
+ERROR_MAX: Final = 1000
+"""The most characters of an error that are stored."""
+# Matches a URL's user and password, and the values of its query. Libraries quote URLs in their
+# errors, and a stored error reaches all readers of its key, and the backups.
+_SECRET_OF_URL: Final = re.compile(r"""(?<=://)[^\s/]+(?=@)|(?P<name>[?&][\w.-]+=)[^\s&'"]+""")
+
+
+def error_text(failure: BaseException) -> str:
+    """Return the type and the message of an exception, without the secrets of URLs."""
+    text = "".join(traceback.format_exception_only(failure)).strip()
+    return _SECRET_OF_URL.sub(r"\g<name>***", text)[:ERROR_MAX]
