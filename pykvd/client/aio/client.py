@@ -987,13 +987,14 @@ class AsyncClient:
         """Live settings: a dataclass or pydantic model with one key for each field. Needs pydantic.
 
         Args:
-            prefix: of the keys, which end with the fields' names. A missing key has the field's
-                default, and other keys are ignored. A value is plain text, or else JSON.
+            prefix: of the keys, which end with the fields' names; as text it must not end within
+                a name. A missing key has the field's default, and other keys are ignored. A value
+                is plain text, or else JSON.
             model: the class of the settings.
-            timeout: seconds for each call of the first read.
+            timeout: seconds for each call of the first read, and for a search of the history.
 
         Raises:
-            InvalidSettings: neither the keys nor any revision in their history fits the model.
+            InvalidSettings: the keys do not fit the model, and no earlier valid values are stored.
 
         """
         from pykvd.client.aio.live import Settings  # noqa: PLC0415 - starts sooner

@@ -51,14 +51,12 @@ def _fields_of(value: Any) -> object:
     if not isinstance(value, type):
         if hasattr(value, "model_dump"):
             dumped = value.model_dump(mode="json", by_alias=True)
-            refuse_masked(type(value).__name__, as_json(dumped))
+            if b'"**********"' in as_json(dumped):
+                name = type(value).__name__
+                raise ValueError(
+                    f"{name} has a secret, which would be stored as asterisks: pass a dict"
+                )
             return dumped
         if dataclasses.is_dataclass(value):
             return {each.name: getattr(value, each.name) for each in dataclasses.fields(value)}
     raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
-
-
-def refuse_masked(name: str, data: bytes) -> None:
-    """Raise ValueError if pydantic has put asterisks into this JSON instead of a secret."""
-    if b'"**********"' in data:
-        raise ValueError(f"{name} has a secret, which would be stored as asterisks: pass a dict")

@@ -49,6 +49,9 @@ KEY_OVERHEAD: Final = 200
 LARGEST_PAGE: Final = 10_000
 #: Seconds between attempts after a failure that will last, such as a missing permission.
 REFUSED_PAUSE: Final = 5.0
+#: Seconds after a fork until the child's mirror connects, unless the child waits for it. A child
+#: that becomes a daemon closes all descriptors meanwhile, and its files then reuse their numbers.
+FORK_PAUSE: Final = 2.0
 #: Seconds that a mirror's `wait` gives the watch to reach the wanted revision, before it reads the
 #: cluster's revision itself. The interval then doubles, up to a second.
 FIRST_PROBE: Final = 0.02
@@ -106,6 +109,11 @@ class Replica(Generic[V]):
         self.prefix = arguments.data("prefix", prefix)
         self._decode = decode
         self.on_change = on_change
+        #: Gives a plan that `follow` runs after each load and each batch of changes. If that raises
+        #: EtcdError, the mirror loads its prefix again.
+        self.after_changes: Callable[[], Plan[None]] | None = None
+        #: How often the prefix was read whole; the changes before each such load are unknown.
+        self.loads = 0
         self._max_bytes = arguments.integer("max_bytes", max_bytes, 1)
         #: The mirrored values by key. A deleted key is first set to `_ABSENT` and then removed, so
         #: that a single `dict.update` shows readers all changes of a revision at once.
@@ -131,10 +139,13 @@ class Replica(Generic[V]):
         self._watcher: Watcher | None = None
         self._waiters: set[Signal] = set()
         self._closing = self._engine.watches.signal()
+        #: In a forked child, the event that ends `FORK_PAUSE`.
+        self._needed: Signal | None = None
 
     def forked(self) -> None:
         """Resume following changes in a forked child, without touching the parent's watch."""
         self._begin()
+        self._needed = self._engine.watches.signal()
         if self.restart and not self.closed:
             try:
                 self.restart()
@@ -147,9 +158,14 @@ class Replica(Generic[V]):
         # The callback refers to this replica, so drop it to break the cycle.
         self.restart = None
         self._closing.set()
+        self._end_fork_pause()
         if watcher := self._watcher:
             watcher.close()
         self._wake()
+
+    def _end_fork_pause(self) -> None:
+        if self._needed:
+            self._needed.set()
 
     # Following
 
@@ -162,11 +178,16 @@ class Replica(Generic[V]):
         """Apply changes until the mirror is closed; reload the prefix after every failure."""
         failures = 0
         try:
+            if self._needed:
+                with contextlib.suppress(TimeoutError):
+                    yield Await(self._needed, self._engine.clock() + FORK_PAUSE)
             while not self.closed:
                 try:
                     if self._watcher is None:
                         self._report((yield from self._load(None)))
+                        yield from self._after_changes()
                         yield from self._watch(None)
+                    yield from self._after_changes()
                     yield from self._apply_events()
                     failures = 0
                 except errors.ClientClosed:
@@ -180,6 +201,10 @@ class Replica(Generic[V]):
             raise
         finally:
             self.close()
+
+    def _after_changes(self) -> Plan[None]:
+        if self.after_changes and not self.closed:
+            yield from self.after_changes()
 
     def _recover(self, error: errors.EtcdError, failures: int) -> Plan[None]:
         if not self.stale or type(error) is not type(self.failure):
@@ -215,6 +240,7 @@ class Replica(Generic[V]):
             self.data = data
             self.count = len(data)
             self.revision = request.revision
+            self.loads += 1
             self._sizes = sizes
             self._bytes = total
             self._excess = ""
@@ -325,6 +351,7 @@ class Replica(Generic[V]):
         Raises TimeoutError.
         """
         deadline = self._engine.deadline(timeout)
+        self._end_fork_pause()
         if revision is None:
             wanted = yield from self._probe(deadline)
         else:
@@ -424,7 +451,7 @@ _replicas: WeakValues[int, Replica[Any]] = WeakValues()
 
 
 def _follow_in_child() -> None:
-    # Restart the mirrors' watches right after the fork, not on first use: the child's first read
+    # Restart the mirrors' watches soon after the fork, not on first use: the child's first read
     # may come hours later, and would get stale data.
     for replica in _replicas.values():
         replica.forked()

@@ -1,4 +1,4 @@
-"""Settings that follow a mirror of their keys, and keep the last revision that was valid."""
+"""Settings that follow a mirror of their keys, and keep the last values that were valid."""
 
 from __future__ import annotations
 
@@ -7,18 +7,27 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from pykvd.client import errors
-from pykvd.client.history.history import prefix_history
 from pykvd.client.inputs import arguments
 from pykvd.client.inputs.settings import MIRROR_BYTES
 from pykvd.client.recipes.mirror import Replica
-from pykvd.client.recipes.waiting import commit
-from pykvd.client.services import batches
+from pykvd.client.recipes.waiting import commit, commit_spare
+from pykvd.client.runtime.log import logger
+from pykvd.client.settings.last_valid import (
+    Fallback,
+    HistorySearch,
+    digest,
+    fallback_name,
+    fallback_of,
+    read_keys,
+    values_of,
+)
 from pykvd.client.settings.model import SettingsModel
 from pykvd.client.txn import Draft, delete, mod_revision, put
 from pykvd.common.caller_warnings import warn_caller
+from pykvd.common.etcd.keyrange import ends_within_name
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
@@ -36,55 +45,137 @@ class LiveSettings(Generic[M]):
 
     def __init__(self, engine: Engine, prefix: arguments.Data, kind: type[M]) -> None:
         self._engine = engine
-        self._prefix = arguments.data("prefix", prefix)
-        self._model = SettingsModel(kind, self._prefix)
+        self._model = SettingsModel(kind, _checked_prefix(prefix))
+        self._fallback = fallback_name(self._model.names)
+        self._all_names = [*self._model.names, self._fallback]
         self.replica = Replica(engine, prefix, bytes, lambda _: self._refresh(), MIRROR_BYTES)
+        self.replica.after_changes = lambda: self._reconcile(engine.deadline(None))
         self.error: errors.InvalidSettings | None = None
         self._lock = threading.Lock()
+        self._valid: dict[str, bytes] | None = None
+        """The stored values behind `value`."""
+        self._valid_at = 0
+        """A revision at which the keys had those values."""
+        self._complete_for_load = 0
+        """Equals the mirror's `loads` unless valid values may have come and gone unseen."""
+        self._reconciled: dict[str, bytes] | None = None
+        """The mirrored fields and fallback key for which `_reconcile` has finished."""
 
     def start(self, timeout: Duration | None) -> Plan[None]:
-        """Take the first value from the loaded mirror, or else from the history."""
+        """Take the first value from the loaded mirror, the history or the fallback key."""
+        self.error = self._take_mirrored()
         try:
-            self.value = self._mirrored()
-        except errors.InvalidSettings as error:
-            self.value = yield from self._last_valid(error, timeout)
-            self._report(error)
+            yield from self._reconcile(self._engine.deadline(timeout))
+        except errors.EtcdError:
+            # With a value the program can start, and the mirror reconciles again.
+            if self._valid is None:
+                raise
+        if self.error and self._valid is None:
+            self.error.add_note("the history has no valid revision of these settings either")
+            raise self.error
+        if self.error:
+            _warn(self.error)
 
-    def _mirrored(self) -> M:
-        return self._model.parse(self.replica.pick(self._model.defaults))
-
-    def _last_valid(self, error: errors.InvalidSettings, timeout: Duration | None) -> Plan[M]:
-        # The last change is the likely fault, and is found without a search of the whole history.
-        for limit in (1, 0):
-            history = yield from prefix_history(self._engine, self._prefix, limit, timeout)
-            for change in reversed(history.changes):
-                with suppress(errors.Compacted, errors.InvalidSettings):
-                    stored = yield from self._read(change.revision - 1, timeout)
-                    return self._model.parse(_values(stored))
-        error.add_note("the history has no valid revision of these settings either")
-        raise error
+    # Following the keys
 
     def _refresh(self) -> None:
         # The lock keeps an `update` from replacing newer settings by older ones.
         with self._lock:
-            try:
-                self.value = self._mirrored()
-                self.error = None
-            except errors.InvalidSettings as error:
-                self._report(error)
+            error = self._take_mirrored()
+            if error and str(error) != str(self.error):
+                _warn(error)
+            self.error = error
 
-    def _report(self, error: errors.InvalidSettings) -> None:
-        if str(error) != str(self.error):
-            warn_caller(f"{error}; the last valid settings stay in use", may_raise=False)
-        self.error = error.with_traceback(None)
+    def _take_mirrored(self) -> errors.InvalidSettings | None:
+        """Use the mirrored values, or return why they are invalid."""
+        loads = self.replica.loads
+        revision = self.replica.revision
+        try:
+            self._use(self.replica.pick(self._model.names), revision)
+        except errors.InvalidSettings as error:
+            return error.with_traceback(None)
+        self._complete_for_load = loads
+        return None
+
+    def _use(self, values: dict[str, bytes], revision: int) -> None:
+        self.value = self._model.parse(values)
+        self._valid = values
+        self._valid_at = revision
+
+    # Agreeing on the last valid values
+
+    def _reconcile(self, deadline: float) -> Plan[None]:
+        """Take the last valid values if the keys are invalid, and update the fallback key."""
+        mirrored = self.replica.pick(self._all_names)
+        has_gap = self.error is not None and self._complete_for_load != self.replica.loads
+        is_involved = self.error or self._fallback in mirrored
+        if is_involved and (has_gap or mirrored != self._reconciled):
+            stored = yield from read_keys(self._engine, self._model, self._all_names, 0, deadline)
+            if self.error:
+                yield from self._use_last_valid(stored, deadline, search=has_gap)
+            if values_of(stored) != mirrored:
+                # The mirror is behind, and calls this again with the next changes.
+                self._reconciled = None
+                return
+            yield from self._update_fallback(stored, deadline, is_valid=self.error is None)
+        self._reconciled = mirrored
+
+    def _use_last_valid(
+        self, stored: Mapping[str, KeyValue], deadline: float, *, search: bool
+    ) -> Plan[None]:
+        if self._valid_at > self.replica.revision:  # the store was rolled back
+            self._valid_at = 0
+        oldest = 0
+        fallback = fallback_of(stored.get(self._fallback))
+        if fallback and self._model.accepts(fallback.values):
+            oldest = stored[self._fallback].mod_revision
+            if fallback.revision >= self._valid_at:
+                self._use(fallback.values, fallback.revision)
+        if search:
+            puts = (each.mod_revision for name, each in stored.items() if name != self._fallback)
+            history = HistorySearch(self._engine, self._model, deadline)
+            last = self.replica.revision
+            if found := (yield from history.newest_valid(oldest, max(puts, default=0), last)):
+                self._use(*found)
+            self._complete_for_load = self.replica.loads
+
+    def _update_fallback(
+        self, stored: Mapping[str, KeyValue], deadline: float, *, is_valid: bool
+    ) -> Plan[None]:
+        """Write or delete the fallback key, if the keys are still as `stored` and the user may."""
+        key = self._model.key(self._fallback)
+        found = fallback_of(stored.get(self._fallback))
+        fields = {name: each.value for name, each in stored.items() if name != self._fallback}
+        is_current = found is not None and found.replaces == digest(fields)
+        is_older = found and found.revision < self._valid_at and found.values != self._valid
+        if is_valid and not is_current:
+            write = delete(key)
+        elif not is_valid and self._valid is not None and (is_older or not is_current):
+            write = put(key, Fallback(self._valid, self._valid_at, digest(fields)).encoded())
+        else:
+            return
+        draft = self._unless_changed(stored, self._all_names).then(write)
+        try:
+            yield from commit_spare(self._engine, draft, self._engine.left(deadline))
+        except (errors.Unavailable, errors.ClientClosed):
+            raise
+        # A user may lack the permission, a quota the room, or a request the size for all values.
+        except (errors.EtcdError, ValueError) as error:
+            logger().info("cannot update the last valid settings in %r: %s", key, error)
+
+    # Writing
 
     def update(self, changes: Mapping[str, object]) -> Plan[None]:
         """Write valid changes in one transaction, and wait until `value` has them."""
         engine = self._engine
+        model = self._model
         deadline = engine.deadline(None)
         while True:
-            stored = yield from self._read(0, engine.left(deadline))
-            draft = self._transaction(stored, self._model.changed(_values(stored), changes))
+            stored = yield from read_keys(engine, model, model.names, 0, deadline)
+            # Write only if no field has changed, since the fields were validated together.
+            draft = self._unless_changed(stored, model.names)
+            for name, data in model.changed(values_of(stored), changes).items():
+                draft.then(delete(model.key(name)) if data is None else put(model.key(name), data))
             if done := (yield from commit(engine, draft, engine.left(deadline))):
                 break
             if engine.clock() >= deadline:
@@ -93,26 +184,30 @@ class LiveSettings(Generic[M]):
         with suppress(TimeoutError, errors.EtcdError):
             yield from self.replica.wait(done, engine.left(deadline))
             self._refresh()
+            # Remove the fallback key now, because a script may end before its mirror does that.
+            if self.replica.pick([self._fallback]):
+                stored = yield from read_keys(engine, model, self._all_names, 0, deadline)
+                if model.accepts(values_of(stored)):
+                    yield from self._update_fallback(stored, deadline, is_valid=True)
 
-    def _transaction(
-        self, stored: Mapping[str, KeyValue], writes: Mapping[str, bytes | None]
-    ) -> Draft:
-        """Write only if no field has changed, since the fields were validated together."""
+    def _unless_changed(self, stored: Mapping[str, KeyValue], names: Iterable[str]) -> Draft:
         draft = Draft()
-        for name in self._model.defaults:
+        for name in names:
             seen = stored[name].mod_revision if name in stored else 0
             draft.when(mod_revision(self._model.key(name)) == seen)
-        for name, data in writes.items():
-            key = self._model.key(name)
-            draft.then(delete(key) if data is None else put(key, data))
         return draft
 
-    def _read(self, revision: int, timeout: Duration | None) -> Plan[dict[str, KeyValue]]:
-        names = list(self._model.defaults)
-        keys = [self._model.key(name) for name in names]
-        found = yield from batches.read(self._engine, keys, revision, timeout)
-        return {name: each for name, each in zip(names, found, strict=True) if each}
+
+def _checked_prefix(prefix: arguments.Data) -> bytes:
+    data = arguments.data("prefix", prefix)
+    if isinstance(prefix, str) and ends_within_name(data):
+        raise ValueError(
+            f"prefix: use {prefix + '/'!r}: {prefix!r} ends within a name, so the key of a field "
+            f"`rate` would be {prefix + 'rate'!r}. If such keys exist already, pass the bytes "
+            f"{data!r} to keep them"
+        )
+    return data
 
 
-def _values(stored: Mapping[str, KeyValue]) -> dict[str, bytes]:
-    return {name: each.value for name, each in stored.items()}
+def _warn(error: errors.InvalidSettings) -> None:
+    warn_caller(f"{error}; the last valid settings stay in use", may_raise=False)

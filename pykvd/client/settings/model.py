@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-import dataclasses
+import re
 from contextlib import suppress
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from pykvd.client.core.misuse import quoted
 from pykvd.client.errors import InvalidSettings
-from pykvd.client.inputs import formats
 
 try:
-    from pydantic import BaseModel, TypeAdapter, ValidationError
-    from pydantic_core import from_json, to_json
+    from pydantic import TypeAdapter, ValidationError
+    from pydantic_core import PydanticSerializationError, from_json, to_json
+
+    from pykvd.client.settings.fields import contents, fields_of
 except ModuleNotFoundError as missing:
     raise ModuleNotFoundError(
         f"settings need pydantic, the extra `settings`: {missing}",
@@ -20,96 +21,150 @@ except ModuleNotFoundError as missing:
     ) from None
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
 M = TypeVar("M")
 
+_ONE_LINE: Final = re.compile(r"([^\r\n]+)\r?\n")
+
 
 class SettingsModel(Generic[M]):
-    """A dataclass or pydantic model whose fields are stored under `prefix`."""
+    """A dataclass or pydantic model whose fields are stored under `prefix`, by their names."""
 
     def __init__(self, kind: type[M], prefix: bytes) -> None:
-        self._prefix = prefix
-        #: The default of each field, or a marker of its library if it has none.
-        self.defaults: dict[str, object]
-        if isinstance(kind, type) and issubclass(kind, BaseModel):
-            self.defaults = {name: each.default for name, each in kind.model_fields.items()}
-        elif isinstance(kind, type) and dataclasses.is_dataclass(kind):
-            self.defaults = {
-                each.name: each.default for each in dataclasses.fields(kind) if each.init
-            }
-        else:
-            raise TypeError("model: expected the class of a dataclass or of a pydantic model")
+        self.prefix = prefix
+        self._fields = fields_of(kind)
+        self.names = list(self._fields)
         self._adapter: TypeAdapter[M] = TypeAdapter(kind)
 
     def key(self, name: str) -> bytes:
         """The key of a field."""
-        return self._prefix + name.encode()
+        return self.prefix + name.encode()
+
+    # From keys to fields
 
     def parse(self, stored: Mapping[str, bytes]) -> M:
         """Validate the stored values of the fields, and ignore others. Raises InvalidSettings."""
-        values: dict[str, object] = {
-            name: self._text(name, data) for name, data in stored.items() if name in self.defaults
+        return self._parsed(stored)[0]
+
+    def accepts(self, stored: Mapping[str, bytes]) -> bool:
+        """Whether stored values are valid."""
+        try:
+            self.parse(stored)
+        except InvalidSettings:
+            return False
+        return True
+
+    def _parsed(self, stored: Mapping[str, bytes]) -> tuple[M, dict[str, object]]:
+        """Return the settings, and the input that pydantic has accepted for each field."""
+        inputs: dict[str, object] = {
+            name: self._text(name, data) for name, data in stored.items() if name in self._fields
         }
         try:
-            return self._validated(values)
+            return self._validated(inputs), inputs
         except InvalidSettings as error:
             refused = error.fields
         # A value is plain text, as people type it. It counts as JSON if its field refuses the text.
-        for name in values.keys() & refused:
+        for name in inputs.keys() & refused:
             with suppress(ValueError):
-                values[name] = from_json(stored[name])
-        return self._validated(values)
-
-    def changed(
-        self, stored: Mapping[str, bytes], changes: Mapping[str, object]
-    ) -> dict[str, bytes | None]:
-        """Return the values to store for `changes`; None deletes a key. Raises ValueError."""
-        if unknown := changes.keys() - self.defaults.keys():
-            raise ValueError(f"{min(unknown)}: the settings have no such field")
-        writes = {name: self._encoded(name, value) for name, value in changes.items()}
-        merged = {name: data for name, data in {**stored, **writes}.items() if data is not None}
-        result = self.parse(merged)
-        for name, value in changes.items():
-            read = getattr(result, name)
-            if value is None and read is not None:
-                raise ValueError(f"{name}: None would be read as the text 'null'")
-            # A field such as `list[str] | str` accepts the JSON of a list as plain text.
-            if isinstance(read, str) and read.encode() == writes[name] == _json(value):
-                raise ValueError(
-                    f"{name}: the {type(value).__name__} would be read as text, because the "
-                    "field's type allows text"
-                )
-        return writes
-
-    def _encoded(self, name: str, value: object) -> bytes | None:
-        if value is None and self.defaults[name] is None:
-            return None
-        data = _json(value)
-        if isinstance(text := from_json(data), str):
-            return text.encode()
-        formats.refuse_masked(name, data)
-        return data
+                inputs[name] = from_json(stored[name])
+        return self._validated(inputs), inputs
 
     def _text(self, name: str, data: bytes) -> str:
+        """Decode a value, without the line end that `echo` and editors add to a single line."""
         try:
-            return data.decode()
+            text = data.decode()
         except UnicodeDecodeError:
             raise InvalidSettings(f"{quoted(self.key(name))}: it is not UTF-8", [name]) from None
+        line = _ONE_LINE.fullmatch(text)
+        return line[1] if line and not self._fields[name].is_bytes else text
 
-    def _validated(self, values: Mapping[str, object]) -> M:
+    def _validated(self, inputs: Mapping[str, object]) -> M:
         try:
-            return self._adapter.validate_json(to_json(values), by_alias=False, by_name=True)
+            data = to_json(self._by_alias(inputs))
+            return self._adapter.validate_json(data, by_alias=True, by_name=True)
         except ValidationError as error:
             # Only the messages, because pydantic's own text quotes values, which may be secret.
-            faults = [([*map(str, each["loc"])], each["msg"]) for each in error.errors()]
+            faults = [(self._by_name(each["loc"]), each["msg"]) for each in error.errors()]
         except Exception as error:  # noqa: BLE001 - a validator of the program may raise anything
             faults = [([], f"the model raises {type(error).__name__}")]
         text = "; ".join(f"{quoted(self.key('.'.join(place)))}: {why}" for place, why in faults)
         raise InvalidSettings(text, [place[0] for place, _ in faults if place])
 
+    def _by_alias(self, inputs: Mapping[str, object]) -> dict[str, Any]:
+        """Move each field's input to where pydantic looks for it."""
+        moved: dict[str, Any] = {}
+        for name, value in inputs.items():
+            *parents, last = self._fields[name].path
+            place = moved
+            for step in parents:
+                place = place.setdefault(step, {})
+            place[last] = value
+        return moved
 
-def _json(value: object) -> bytes:
-    if hasattr(value, "get_secret_value"):
-        value = value.get_secret_value()
-    return to_json(value, by_alias=False)
+    def _by_name(self, location: Sequence[str | int]) -> list[str]:
+        """Replace the alias at the start of an error's location by the name of its field."""
+        steps = [*map(str, location)]
+        for name, field in self._fields.items():
+            if tuple(steps[: len(field.path)]) == field.path:
+                return [name, *steps[len(field.path) :]]
+        return steps
+
+    # From fields to keys
+
+    def changed(
+        self, stored: Mapping[str, bytes], changes: Mapping[str, object]
+    ) -> dict[str, bytes | None]:
+        """Return the values to store for `changes`; None deletes a key. Raises ValueError."""
+        if unknown := changes.keys() - self._fields.keys():
+            raise ValueError(f"{min(unknown)}: the settings have no such field")
+        try:
+            return self._checked_writes(stored, changes, by_alias=False)
+        except ValueError:
+            # A model inside a `BaseSettings` is read only by its aliases.
+            with suppress(ValueError):
+                return self._checked_writes(stored, changes, by_alias=True)
+            raise
+
+    def _checked_writes(
+        self, stored: Mapping[str, bytes], changes: Mapping[str, object], *, by_alias: bool
+    ) -> dict[str, bytes | None]:
+        writes = {name: self._encoded(name, changes[name], by_alias=by_alias) for name in changes}
+        merged = {name: data for name, data in {**stored, **writes}.items() if data is not None}
+        result, inputs = self._parsed(merged)
+        for name, value in changes.items():
+            if not self._reads_back(name, value, getattr(result, name), inputs):
+                raise ValueError(
+                    f"{name}: the {type(value).__name__} would be read back as another value. "
+                    "Give the text or the plain data that the field's type and validators expect"
+                )
+        return writes
+
+    def _encoded(self, name: str, value: Any, *, by_alias: bool) -> bytes | None:
+        if value is None and self._fields[name].default is None:
+            return None
+        if hasattr(value, "get_secret_value"):
+            value = value.get_secret_value()
+        try:
+            data = to_json(value, by_alias=by_alias)
+        except PydanticSerializationError:
+            raise ValueError(f"{name}: the {type(value).__name__} has no form as JSON") from None
+        return text.encode() if isinstance(text := from_json(data), str) else data
+
+    def _reads_back(
+        self, name: str, given: object, read: object, inputs: Mapping[str, object]
+    ) -> bool:
+        """Whether a field has the given value, or what the model converts that value to.
+
+        The model may convert a text to a path, or a dict to a nested model, also inside a list.
+        """
+        if contents(read) == contents(given):
+            return True
+        if type(read) is type(given) and not isinstance(given, list | tuple | set | dict):
+            return False
+        try:
+            direct = self._by_alias({**inputs, name: given})
+            made = self._adapter.validate_python(direct, strict=False, by_alias=True, by_name=True)
+        except Exception:  # noqa: BLE001 - a validator of the program may raise anything
+            return False
+        return contents(read) == contents(getattr(made, name))

@@ -120,7 +120,8 @@ class Settings(Generic[V]):
     def update(self, /, **fields: object) -> None:
         """Write fields in one transaction; unless it is stale, `value` has them afterwards.
 
-        Raises ValueError, and writes nothing, if the settings would not be valid.
+        Raises ValueError, and writes nothing, if the settings would not be valid, or if a field
+        would not read back as it is given. A nested field is replaced whole.
         """
         self._runner.run(self._live.update(fields))
 

@@ -1,12 +1,15 @@
 """Live settings are always a whole valid revision, in every process."""
 
+import math
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import timedelta
+from pathlib import Path
 
 import pydantic
 import pytest
+from pydantic.alias_generators import to_camel
 
 from pykvd.client import Client, InvalidSettings
 from tests.harness import wait_until
@@ -76,10 +79,10 @@ def test_a_start_goes_back_past_a_deletion_and_raises_if_no_revision_is_valid(cl
         client.settings(name, Strict)
     client.put(f"{name}rate", "1")
     client.put(f"{name}rate", "2")
-    deleted = client.delete(f"{name}rate")
+    client.delete(f"{name}rate")
     with pytest.warns(RuntimeWarning), client.settings(name, Strict) as settings:
         assert settings.value.rate == 2
-    client.compact(deleted.revision)
+    client.compact(client.delete(f"{name}.last-valid", prefix=True).revision)
     with pytest.raises(InvalidSettings, match="rate': Field required"):
         client.settings(name, Strict)
 
@@ -107,7 +110,7 @@ def test_a_pydantic_model_keeps_its_secrets_and_types_through_an_update(client, 
         settings.update(token=pydantic.SecretStr("abc"), pause=timedelta(seconds=90))
         assert settings.value.token.get_secret_value() == client.get_text(f"{name}token") == "abc"
         assert settings.value.pause == timedelta(seconds=90)
-        with pytest.raises(ValueError, match="None would be read as the text 'null'"):
+        with pytest.raises(ValueError, match="region: the NoneType would be read back as another"):
             settings.update(region=None)
 
 
@@ -146,10 +149,126 @@ def test_an_update_is_refused_if_its_field_would_read_it_as_text(client, name):
         workers: int | str = "auto"
 
     with client.settings(name, Web) as settings:
-        with pytest.raises(ValueError, match="origins: the list would be read as text"):
+        with pytest.raises(ValueError, match="origins: the list would be read back as another"):
             settings.update(origins=["a", "b"])
-        with pytest.raises(ValueError, match="workers: the int would be read as text"):
+        with pytest.raises(ValueError, match="workers: the int would be read back as another"):
             settings.update(workers=5)
         assert client.count(name, prefix=True) == 0
         settings.update(origins='["a"]', workers="5")
         assert settings.value == Web('["a"]', "5")
+
+
+def test_a_prefix_that_ends_within_a_name_is_refused_unless_it_is_bytes(client, name):
+    with pytest.raises(ValueError, match=r"config/'.*pass the bytes b'"):
+        client.settings(f"{name}config", Shop)
+    client.put_many({f"{name}configrate": "5", f"{name}config.rate": "6"})
+    with client.settings(f"{name}config".encode(), Shop) as kept:
+        assert kept.value.rate == 5
+    with client.settings(f"{name}config.", Shop) as dotted:
+        assert dotted.value.rate == 6
+
+
+class Upstream(pydantic.BaseModel):
+    token: str = pydantic.Field("", exclude=True)
+    password: str = ""
+    secret: pydantic.SecretStr | None = None
+    limit: float | None = 1
+
+    @pydantic.field_serializer("password")
+    def mask(self, password):
+        return password and "xxx"
+
+
+class Pool(pydantic.BaseModel, alias_generator=to_camel):
+    max_size: int = 10
+
+
+class App(pydantic.BaseModel):
+    origins: list[str] = []
+    upstream: Upstream = Upstream()
+    pools: list[Pool] = []
+    pool: Pool = Pool()
+    folder: Path = Path()
+    ratio: float = 1
+    text: str = ""
+    token: pydantic.SecretStr = pydantic.SecretStr("")
+    blob: bytes | None = None
+    key: pydantic.SecretBytes = pydantic.SecretBytes(b"")
+
+    @pydantic.field_validator("origins", mode="before")
+    @classmethod
+    def split(cls, value):
+        return value.split(",") if isinstance(value, str) else value
+
+
+def test_update_refuses_a_value_that_would_read_back_as_another(client, name):
+    with client.settings(name, App) as settings:
+        for field_name, value in [
+            ("origins", ["a", "b"]),
+            ("origins", ("a",)),
+            ("origins", []),
+            ("upstream", Upstream(token="hunter2")),
+            ("upstream", Upstream(password="hunter2")),
+            ("upstream", Upstream(secret="hunter2")),
+            ("upstream", {"secret": pydantic.SecretStr("hunter2")}),
+            ("upstream", Upstream(limit=math.inf)),
+            ("text", "hunter2\n"),
+            ("token", "hunter2\n"),
+            ("text", object()),
+        ]:
+            with pytest.raises(ValueError, match=f"^{field_name}: the ") as refusal:
+                settings.update(**{field_name: value})
+            assert "hunter2" not in str(refusal.value)
+    assert client.count(name, prefix=True) == 0
+
+
+def test_update_takes_values_that_the_model_converts(client, name):
+    with client.settings(name, App) as settings:
+        for field_name, value, read in [
+            ("origins", "a,b", ["a", "b"]),
+            ("upstream", {"token": "a", "secret": "b"}, Upstream(token="a", secret="b")),
+            ("pools", [{"maxSize": 5}], [Pool(maxSize=5)]),
+            ("pools", (Pool(maxSize=6),), [Pool(maxSize=6)]),
+            ("pool", {"max_size": 7}, Pool(maxSize=7)),
+            ("folder", "a/b/", Path("a/b")),
+            ("ratio", "2", 2),
+            ("token", "**********", pydantic.SecretStr("**********")),
+            *(("text", text, text) for text in ("a\nb\n", "\n", "a\n\n", "a\r", " a ")),
+            ("blob", b"a\n", b"a\n"),
+        ]:
+            settings.update(**{field_name: value})
+            assert getattr(settings.value, field_name) == read
+        settings.update(ratio=math.nan)
+        assert math.isnan(settings.value.ratio)
+
+
+def test_a_single_line_loses_its_line_end_except_in_bytes(client, name):
+    @dataclass
+    class Plain:
+        text: "str"
+        blob: "bytes | None"
+
+    client.put_many({name + each: "a\n" for each in ("text", "token", "blob", "key")})
+    client.put(f"{name}folder", "a\r\n")
+    with client.settings(name, App) as settings, client.settings(name, Plain) as plain:
+        assert settings.value == App(text="a", token="a", folder="a", blob=b"a\n", key=b"a\n")
+        assert plain.value == Plain("a", b"a\n")
+
+
+def test_fields_with_an_alias_work_in_put_json_and_in_base_settings(client, name, monkeypatch):
+    library = pytest.importorskip("pydantic_settings")
+
+    class Env(library.BaseSettings, extra="ignore"):
+        rate: int = pydantic.Field(10, alias="SHOP_RATE")
+        host: str = pydantic.Field("", validation_alias=pydantic.AliasChoices("SHOP_HOST", "H"))
+        port: int = pydantic.Field(0, validation_alias=pydantic.AliasPath("shop", "port"))
+        pool: Pool = Pool()
+
+    monkeypatch.setenv("SHOP_RATE", "20")
+    client.put_json(f"{name}pool", Pool(maxSize=50))
+    with client.settings(name, App) as app, client.settings(name, Env) as env:
+        assert (app.value.pool.max_size, env.value.pool.max_size, env.value.rate) == (50, 50, 20)
+        env.update(rate=5, host="a", port=1, pool=Pool(maxSize=60))
+        assert dict(env.value) == {"rate": 5, "host": "a", "port": 1, "pool": Pool(maxSize=60)}
+        with pytest.raises(InvalidSettings, match="/rate': Input should be"):
+            env.update(rate="fast")

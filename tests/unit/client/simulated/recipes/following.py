@@ -1,5 +1,6 @@
 """Watches, mirrors and settings: every change, in order and once, and no end without a cause."""
 
+import json
 from dataclasses import dataclass
 from functools import partial
 
@@ -84,13 +85,17 @@ class Pair:
 
 
 class Configuring(Following):
-    """The value is always one that was stored whole and valid, and in the end the newest."""
+    """The value is always one that was stored whole and valid, and in the end the newest.
+
+    While the keys are invalid, all processes agree on the last valid values, which a key keeps.
+    """
 
     method = "settings"
 
     def __init__(self, run):
         super().__init__(run)
         self._valid = {0}
+        self._has_checked_agreement = False
 
     def has_cause(self, warning):
         return "the last valid settings stay in use" in str(warning)
@@ -114,18 +119,51 @@ class Configuring(Following):
             self.open.pop(actor).close()
 
     async def round(self, actor, update_share=0.3):
+        began = self.history.revision
         try:
             if actor not in self.open:
                 make = partial(self.make, actor, "f/", Pair, timeout=self.timeout())
                 self.open[actor] = await actor.call(make)
         except errors.InvalidSettings:
             require(self.run.compactions, f"{actor.name} finds no valid revision in the history")
+            states = self.history.since(began, self.prefix + b".last-valid-")
+            require(not all(states), f"{actor.name} does not use the key with the valid values")
             return
         settings = self.open[actor]
         require(settings.value.a in self._valid, f"{actor.name} has {settings.value}")
         if self.rng.random() < update_share:
             self._valid.add(number := self.rng.getrandbits(16))
             await actor.call(partial(settings.update, a=number, b=number))
+
+    def _valid_number(self, revision):
+        """The number of both fields at a revision; None if they are invalid."""
+        stored = {kv.key: kv.value for kv in self.history.at(revision, self.prefix)}
+        a, b = (stored.get(self.prefix + name, b"0") for name in (b"a", b"b"))
+        return int(a) if a == b else None
+
+    def _check_agreement(self):
+        numbers = [self._valid_number(each) for each in range(1, self.history.revision + 1)]
+        last_valid = [each for each in numbers if each is not None][-1]
+        used = {settings.value.a for settings in self.open.values()}
+        kept = [json.loads(kv.value) for kv in self.history.now(self.prefix + b".last-valid-")]
+        if not used or self.run.storm.was_full:  # then nobody may have written or deleted the key
+            return
+        if numbers[-1] is not None:
+            require(not kept, "valid settings have not removed the key with the last valid values")
+        else:
+            require(kept, "no process has kept the last valid values")
+            used.add(int(kept[0]["values"].get("a", 0)))
+        require(len(used) == 1, f"the processes and the key disagree: {used}")
+        is_known = numbers[-1] is not None or not self.run.compactions
+        require(used == {last_valid} or not is_known, f"{used} is not the last valid {last_valid}")
+
+    async def finish(self, actor, role):
+        if not self._has_checked_agreement:
+            await actor.sleep(RECONNECT + 20 * self.plan.latency)
+        if not self._has_checked_agreement:
+            self._has_checked_agreement = True
+            self._check_agreement()
+        await super().finish(actor, role)
 
     async def catch_up(self, actor):
         while actor not in self.open:
