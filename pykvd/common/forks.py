@@ -7,10 +7,13 @@ that becomes a daemon closes all descriptors, and its own files then get their n
 import atexit
 import os
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from pykvd.common.platforms import after_fork
+from pykvd.common.platforms import after_fork, socket_status
 from pykvd.common.weak import WeakKeys, WeakValues
+
+if TYPE_CHECKING:
+    from socket import socket
 
 _holders: WeakValues[int, Any] = WeakValues()
 _kept: WeakValues[int, Any] = WeakValues()
@@ -46,10 +49,11 @@ class OpenFile:
             os.close(descriptor)
 
 
-def keep_in_forks(sock: object, file: OpenFile) -> None:
+def keep_in_forks(sock: "socket") -> None:
     """Arrange that a forked child gives up this socket at once, but never closes its number."""
-    _kept_files[sock] = file
-    _kept[id(sock)] = sock
+    if status := socket_status(sock.fileno()):
+        _kept_files[sock] = OpenFile(sock.fileno(), status)
+        _kept[id(sock)] = sock
 
 
 def close_in_forks(holder: object) -> None:

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 WINDOWS: Final = sys.platform == "win32"
 if not WINDOWS:
     import fcntl
+    from posix import fstat as _fstat  # the tests of an application may patch `os.fstat`
 
 #: `os.urandom`, taken from the C module so that a program's tests cannot mock it. With a mock, all
 #: writes would get the same random ID, by which the server recognizes retries.
@@ -76,6 +77,11 @@ def after_fork(in_child: Callable[[], object]) -> None:
     """Call a function in each forked child. Windows has no fork."""
     if not WINDOWS:
         os.register_at_fork(after_in_child=in_child)
+
+
+def socket_status(descriptor: int) -> os.stat_result | None:
+    """Identify a socket for a forked child; None on Windows, where sockets are no files."""
+    return None if WINDOWS else _fstat(descriptor)
 
 
 def socket_error(code: int) -> OSError:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import posix  # the tests of an application may patch `os.fstat`
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from pykvd.client import Client
@@ -10,7 +9,6 @@ from pykvd.client.inputs import arguments
 from pykvd.client.services.read_cache import ReadCache
 from pykvd.client.wire.blocking import BlockingTransport
 from pykvd.client.wire.endpoint import Endpoint
-from pykvd.common.forks import OpenFile, keep_in_forks
 from pykvd.daemon.attachment import START_TIMEOUT_S, Attachment
 from pykvd.daemon.protocol import stored_settings
 
@@ -103,7 +101,4 @@ class _Transport(BlockingTransport):
 
     def _connect(self, deadline: float) -> Connection:
         self._attachment.ensure(deadline)
-        connection = super()._connect(deadline)
-        for each in connection.sockets:
-            keep_in_forks(each, OpenFile(each.fileno(), posix.fstat(each.fileno())))
-        return connection
+        return super()._connect(deadline)

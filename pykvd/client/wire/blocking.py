@@ -22,6 +22,7 @@ from pykvd.client.wire.limits import (
 from pykvd.client.wire.reasons import dial_failure
 from pykvd.client.wire.shared import Connection, opened, over
 from pykvd.common import clocks
+from pykvd.common.forks import keep_in_forks
 from pykvd.common.platforms import TIMER_SLACK_S
 from pykvd.common.sockets.racing import race
 from pykvd.common.sockets.resolving import forward
@@ -294,6 +295,8 @@ def dial(endpoint: Endpoint, tls: TLS | None, times: Times, deadline: float) -> 
     except BaseException:
         sock.close()
         raise
+    for each in connection.sockets:
+        keep_in_forks(each)
     try:
         connection.await_handshake(until)
     except BaseException:

@@ -104,6 +104,39 @@ def test_a_prefix_mirror_keeps_updating_in_both_parent_and_forked_child(run):
     """)
 
 
+def test_a_daemon_keeps_its_files_and_its_mirror_follows_without_a_wait(run, tmp_path):
+    run(f"""
+        import gc, time
+        client = Client(endpoint, timeout=60)
+        mirror = client.mirror(name)
+
+        def sockets():
+            links = [os.path.realpath(each) for each in os.scandir("/proc/self/fd")]
+            return {{each.partition("socket:")[2] for each in links}} - {{""}}
+
+        began = time.monotonic()
+        if not (child := os.fork()):
+            inherited = sockets()
+            time.sleep(0.1)  # a mirror that connected at once would have done so by now
+            assert sockets() <= inherited or time.monotonic() - began > 2
+            os.closerange(3, 1024)
+            files = [open("{tmp_path}/%d" % number, "w") for number in range(12)]
+            client.put(name + "k", "child")
+            until = time.monotonic() + 60
+            while "k" not in mirror and time.monotonic() < until:
+                time.sleep(0.05)
+            client.close()
+            gc.collect()
+            for file in files:
+                file.write(mirror["k"].decode())
+                file.close()
+            sys.exit()
+        assert os.waitpid(child, 0)[1] == 0
+        client.close()
+    """)
+    assert [each.read_text() for each in tmp_path.iterdir()] == ["child"] * 12
+
+
 def test_async_client_inherited_by_a_forked_child_reconnects_on_the_childs_event_loop(run):
     run("""
         async def use(value):

@@ -8,7 +8,7 @@ import os, socket
 
 def kept_pair():
     pair = socket.socketpair()
-    forks.keep_in_forks(pair[0], forks.OpenFile(pair[0].fileno(), os.fstat(pair[0].fileno())))
+    forks.keep_in_forks(pair[0])
     return pair
 
 def is_socket(pair):
