@@ -23,15 +23,16 @@ def connect(url: str | None = None, *, default: str | None = None) -> Client:
     | `pykvd://[user:password@]host[:port],host...` | a cluster |
     | `pykvds://...` | a cluster with TLS |
 
-    Parameters follow a `?`, joined by `&`: `namespace`, `timeout`, and for TLS either `credentials`
-    (the folder that `pykvctl auth app` makes) or the files `ca`, `cert` and `key`.
+    Parameters follow a `?`, joined by `&`: `namespace`, `timeout`, for a cluster
+    `wait_for_server=true`, and for TLS either `credentials` (the folder that `pykvctl auth app`
+    makes) or the files `ca`, `cert` and `key`.
 
     Args:
         url: by default the variable `PYKVD_URL`.
         default: the URL to use if there is neither.
 
     Raises:
-        ValueError: there is no URL, or it is wrong; the text does not quote it.
+        ValueError: there is no URL, or it is empty or wrong; the text does not quote it.
 
     """
     target = target_of(url, default)

@@ -197,7 +197,8 @@ HINTS = {
 # The hints (advice to the user) below are not looked up by error text, because none identifies
 # these mistakes. The code that detects a mistake adds its hint.
 WAIT_FOR_SERVER = (
-    "hint: to wait for a server that is starting, give the client wait_for_server=True"
+    "hint: to wait for a server that is starting, give the client wait_for_server=True, "
+    "or its URL the parameter wait_for_server=true"
 )
 REPLACE_CLIENT = (
     "uninstall that, and run `pip install .` in a checkout of pykvd (the pykvd on PyPI is an "

@@ -18,8 +18,13 @@ VARIABLE: Final = "PYKVD_URL"
 #: A URL's parts, as in appendix B of RFC 3986. `urlsplit` refuses a list of IPv6 addresses.
 _PARTS: Final = re.compile(r"(?s)([^:/?#]+):(?://([^/?#]*))?([^?#]*)(?:\?([^#]*))?")
 _FOR_ALL: Final = ("namespace", "timeout")
+_FOR_CLUSTERS: Final = (*_FOR_ALL, "wait_for_server")
 _FOR_TLS: Final = ("credentials", "ca", "cert", "key")
-_PARAMETERS: Final = {"file": _FOR_ALL, "pykvd": _FOR_ALL, "pykvds": (*_FOR_ALL, *_FOR_TLS)}
+_PARAMETERS: Final = {
+    "file": _FOR_ALL,
+    "pykvd": _FOR_CLUSTERS,
+    "pykvds": (*_FOR_CLUSTERS, *_FOR_TLS),
+}
 #: The files in the folder that `pykvctl auth app` makes.
 _CREDENTIALS: Final = {"ca": "ca.crt", "cert": "tls.crt", "key": "tls.key"}
 _ESCAPING: Final = "; in a password, write / ? # % as %2F %3F %23 %25"
@@ -39,7 +44,7 @@ def target_of(url: str | None, default: str | None) -> Target:
     source = "url"
     if url is None:
         source = VARIABLE
-        url = os.environ.get(VARIABLE) or None
+        url = os.environ.get(VARIABLE)
     if url is None:
         source = "default"
         url = default
@@ -55,6 +60,8 @@ def target_of(url: str | None, default: str | None) -> Target:
 
 
 def _parse(url: str) -> Target:
+    if not url:
+        raise ValueError("it is empty, as when a secret is missing; give a URL, or leave it unset")
     if "#" in url:
         raise ValueError("write # as %23")
     parts = _PARTS.fullmatch(url)
@@ -70,6 +77,10 @@ def _parse(url: str) -> Target:
     arguments: dict[str, Any] = {}
     if "timeout" in parameters:
         arguments["timeout"] = parse_seconds("timeout", parameters["timeout"], bare_seconds=True)
+    if waits := parameters.get("wait_for_server", "").lower():
+        if waits not in {"true", "false"}:
+            raise ValueError("wait_for_server: expected true or false")
+        arguments["wait_for_server"] = waits == "true"
     if scheme != "file":
         login, _, hosts = authority.rpartition("@")
         arguments |= _login(login) | {"endpoints": _endpoints(hosts)}

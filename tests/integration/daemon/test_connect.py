@@ -4,6 +4,7 @@ import pytest
 
 import pykvd
 from pykvd.client.inputs.urls import target_of
+from tests.harness import free_port
 
 
 def test_the_same_program_runs_on_a_directory_and_on_a_cluster(path, monkeypatch):
@@ -13,7 +14,7 @@ def test_the_same_program_runs_on_a_directory_and_on_a_cluster(path, monkeypatch
         assert db.closed
         return db, count
 
-    monkeypatch.setenv("PYKVD_URL", "")
+    monkeypatch.delenv("PYKVD_URL", raising=False)
     (_, first), (db, second) = program(), program()
     db.wait_stopped()
     with pykvd.serve() as server:
@@ -30,6 +31,25 @@ async def test_connect_async_is_awaited_or_entered(path, monkeypatch):
     db = await pykvd.connect_async(f"file:{path.name}")
     assert await db.get_text("a/k") == "v"
     await db.wait_stopped()
+
+
+@pytest.mark.parametrize("value", ["", " \n"])
+@pytest.mark.parametrize("connect", [pykvd.connect, pykvd.connect_async])
+def test_an_empty_variable_does_not_fall_back_to_the_default(connect, value, path, monkeypatch):
+    monkeypatch.setenv("PYKVD_URL", value)
+    with pytest.raises(ValueError, match="PYKVD_URL: it is empty"):
+        connect(default=f"file://{path}")
+    pykvd.connect("pykvd://a").close()  # an argument does not need the variable
+
+
+def test_a_refused_connection_advises_a_parameter_that_makes_the_client_wait():
+    url = f"pykvd://127.0.0.1:{free_port()}?timeout=0.3"
+    with pykvd.connect(url) as db, pytest.raises(pykvd.client.Unavailable) as refusal:
+        db.get("k")
+    parameter = refusal.value.__notes__[0].split()[-1]
+    with pykvd.connect(f"{url}&{parameter}") as db, pytest.raises(pykvd.client.Unavailable) as late:
+        db.get("k")
+    assert not hasattr(late.value, "__notes__")  # it has tried until its timeout
 
 
 def test_a_url_has_a_login_hosts_and_a_timeout():
@@ -49,7 +69,8 @@ def test_a_url_has_a_login_hosts_and_a_timeout():
     ("url", "text"),
     [
         (None, "give one, or set PYKVD_URL"),
-        ("", "expected file:DIRECTORY"),
+        ("", "it is empty"),
+        ("pykvd://a?wait_for_server=1", "expected true or false"),
         ("app.pykvd", "expected file:DIRECTORY"),
         ("redis://u:hunter2@a", "expected file:DIRECTORY"),
         ("file:", "expected file:relative/path"),
@@ -58,7 +79,7 @@ def test_a_url_has_a_login_hosts_and_a_timeout():
         ("file:app?namespace=", "namespace needs exactly one value"),
         ("file:app?timeout=0", "timeout: expected seconds"),
         ("pykvd://u:hunter2@a/shop", "no path may follow the hosts"),
-        ("pykvd://u:hunter2@a?prefix=x", "are namespace, timeout, not 'prefix'"),
+        ("pykvd://u:hunter2@a?prefix=x", "are namespace, timeout, wait_for_server, not 'prefix'"),
         ("pykvd://u:hunter2@a?ca=x", "ca needs pykvds://"),
         ("pykvd://u:hunter2@", "expected HOST"),
         ("pykvd://u:hunter2", "expected HOST"),
