@@ -24,6 +24,8 @@ x-settings: &settings
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_AUTO_COMPACTION_RETENTION: 1h
+  # Overrides that hour when the store nears its quota: old history goes, and writes continue.
+  ETCD_EARLY_COMPACTION: "true"
 
 services:
   n1:

@@ -21,6 +21,8 @@ services:
       - --advertise-client-urls=http://127.0.0.1:2379
       # Keep an hour of history, so that the store does not grow for ever.
       - --auto-compaction-retention=1h
+      # Overrides that hour when the store nears its quota: old history goes, and writes continue.
+      - --early-compaction
     ports:
       # Anybody who reaches the port can read and write: see docs/security.md before you open it.
       - 127.0.0.1:2379:2379

@@ -24,6 +24,8 @@ advertise-client-urls: http://127.0.0.1:2379
 auto-compaction-mode: periodic
 auto-compaction-retention: 1h
 quota-backend-bytes: 2147483648
+# Overrides that hour when the store nears its quota: old history goes, and writes continue.
+early-compaction: true
 
 # TLS for clients, when the URLs above say https. With client-cert-auth they need a certificate, too.
 #client-transport-security:

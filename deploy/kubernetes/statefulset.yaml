@@ -62,6 +62,8 @@ spec:
             - --remove-dead-after=10m
             - --min-members=3
             - --auto-compaction-retention=1h
+            # Overrides that hour near the quota: old history goes, and writes continue.
+            - --early-compaction
             # 2 GiB. Change the memory limit and the volume's size with it.
             - --quota-backend-bytes=2147483648
           env:

@@ -233,7 +233,7 @@ groups:
         annotations:
           check: alarms
           summary: "Member {{ $labels.server_id }} has reached its quota."
-          description: Puts are refused everywhere. pykvctl doctor says whether to defragment, to compact or to delete keys; or raise --quota-backend-bytes. If the alarm then stays, run pykvctl alarm disarm. --auto-compaction-retention keeps history from filling the store again.
+          description: Puts are refused everywhere. pykvctl doctor says whether to compact or to delete keys; or raise --quota-backend-bytes. If the alarm then stays, run pykvctl alarm disarm. --early-compaction keeps history from filling the store again.
 
       - alert: PykvdQuotaLow
         expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
@@ -242,7 +242,7 @@ groups:
         annotations:
           check: quota
           summary: "The store of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
-          description: Compact more often (--auto-compaction-retention), defragment, or raise the quota.
+          description: Compact more often (--auto-compaction-retention, --early-compaction), or raise the quota.
 
       - alert: PykvdQuotaFull
         expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.95
@@ -251,7 +251,7 @@ groups:
         annotations:
           check: quota
           summary: "The store of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
-          description: Writes are about to be refused. pykvctl doctor says whether to defragment, to compact or to delete keys. --auto-compaction-retention limits the history.
+          description: Writes are about to be refused. pykvctl doctor says whether to compact or to delete keys. --auto-compaction-retention limits the history.
 
       - alert: PykvdPrefixQuotaLow
         expr: >-

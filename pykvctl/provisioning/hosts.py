@@ -49,6 +49,8 @@ ETCD_ELECTION_TIMEOUT=1000
 
 # Without it the history grows until the quota stops all writes.
 ETCD_AUTO_COMPACTION_RETENTION=1h
+# Overrides that hour when the store nears its quota: old history goes, and writes continue.
+ETCD_EARLY_COMPACTION=true
 
 # An object store, whose credentials also go here, or a directory that all members share.
 ETCD_BACKUP_KEY_FILE=/etc/pykvd/backup.key

@@ -122,13 +122,12 @@ HINTS = {
     ),
     r"(alarm:|Alarm\(s\): .*)NOSPACE": (
         "NOSPACE: the store is at its quota and refuses writes; `pykvctl doctor` says whether "
-        "`pykvctl defrag --cluster` is enough, or history or keys must go first; if the alarm "
-        "then stays, `pykvctl alarm disarm`; the server's --auto-compaction-retention keeps "
-        "history from filling the store again"
+        "history or keys must go; if the alarm then stays, `pykvctl alarm disarm`; the server's "
+        "--auto-compaction-retention with --early-compaction keeps history from filling the store"
     ),
     r"(?s)database space exceeded(?!.*\n(way out|No room in the quota))": (
         "`pykvctl doctor` says what is full, and how to free space; if it is history, start the "
-        "servers with --auto-compaction-retention"
+        "servers with --auto-compaction-retention and --early-compaction"
     ),
     # The next hints are for errors at the start of a server.
     f"flag provided but not defined: -(client-)?{_PLACE}$": (

@@ -32,10 +32,15 @@ class UpkeepOptions(Options):
         COUNTED_RETENTION,
         "History kept by auto compaction: 30m or 7d, hours, or revisions; 0 turns it off.",
     )
+    early_compaction: Bool = option(
+        False,
+        BOOL,
+        "Near the quota, compact history that the retention would keep, rather than refuse writes.",
+    )
     auto_disarm: Bool = option(
         True,
         BOOL,
-        "Clear this member's NOSPACE alarm when its store is clearly below the quota again.",
+        "Defragment near the quota, and clear this member's NOSPACE alarm once there is room.",
     )
     compaction_batch_limit: Int = option(
         1000,

@@ -178,7 +178,6 @@ class _Daemon:
                 unattended=Unattended(
                     self._pins.path(self._files.leases),
                     self._downtime,
-                    drops_history="auto_compaction_retention" not in self._settings,
                     table=self._table,
                 ),
             )

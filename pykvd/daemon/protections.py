@@ -22,7 +22,7 @@ _COMPANIONS = {
     "peer_cert_file": ("peer_key_file", "peer_client_cert_file", "peer_client_key_file"),
 }
 #: Options that say how long history and backups are kept.
-_RETENTIONS = ("auto_compaction_retention", "backup_keep")
+_RETENTIONS = ("auto_compaction_retention", "early_compaction", "backup_keep")
 
 
 def omitted_protections(last: Settings, new: Settings, named: AbstractSet[str]) -> Settings:

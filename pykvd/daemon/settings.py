@@ -63,11 +63,15 @@ def settings_of(config: Config) -> Settings:
     values = dict(vars(with_absolute_paths(config)))
     # An empty text asks for the default retention, which has no other spelling.
     values["auto_compaction_retention"] = config.auto_compaction_retention or UnsetText()
-    return {
+    settings = {
         field.name: _to_json(values[field.name])
         for field in fields(config)
         if field.name != "data_dir" and _is_set(values[field.name], field.default)
     }
+    # The daemon compacts early by default, so False is a setting here.
+    if "early_compaction" in named_options(config):
+        settings["early_compaction"] = config.early_compaction
+    return settings
 
 
 def protected_settings(files: Files, config: Config) -> Settings:
@@ -211,6 +215,7 @@ def server_config(files: Files, settings: Settings) -> Config:
     defaults: Settings = {
         "advertise_client_urls": public or (own,),
         "auto_compaction_retention": RETENTIONS.get(config.auto_compaction_mode, "0"),
+        "early_compaction": "auto_compaction_retention" not in settings,
         "log_rotation_config_json": LOG_ROTATION,
         **_peer_defaults(config, settings),
     }

@@ -53,26 +53,28 @@ class MaintenanceTasks:
         self._node = node
         self._config = config
         gates = config.feature_gates
-        self.space = make_space(
-            node,
-            config.quota_backend_bytes,
-            auto_disarm=config.auto_disarm,
-            defragments=config.compaction_retention > 0,
-        )
         self._compactor = AutoCompactor(
             node.local,
             node.applier,
             node.writes.proposals,
             config.auto_compaction_mode,
             config.compaction_retention,
-            is_urgent=self.space.is_short,
+            is_urgent=self._is_space_short,
             archive_needs_history=lambda: bool(self.archiver and self.archiver.needs_history()),
+        )
+        self.space = make_space(
+            node,
+            config.quota_backend_bytes,
+            auto_disarm=config.auto_disarm,
+            compacts_early=config.early_compaction,
+            expired=self._compactor.expired if config.compaction_retention else None,
         )
         self._history_warning = HistoryWarning(
             node.local,
             node.applier,
             node.sweeper,
             quota=self.space.quota,
+            compacts_early=config.early_compaction,
             memory=memory_use_within_limits,
         )
         self._prober = Prober(node.local, node.peers, node.clock)
@@ -114,6 +116,9 @@ class MaintenanceTasks:
             key_comparison=self._key_comparison,
         )
         self._tracer = _make_tracer(config) if config.enable_distributed_tracing else None
+
+    def _is_space_short(self) -> bool:
+        return self.space.usage.is_short()
 
     def traced(self, services: Services) -> Services:
         """Wrap the gRPC services in tracing, if `--enable-distributed-tracing` is set."""

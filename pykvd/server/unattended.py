@@ -28,8 +28,6 @@ class Unattended(NamedTuple):
     lease_file: Path
     downtime: Callable[[int], float]
     """Returns the seconds since the stop before a term, or 0; used if `lease_file` has none."""
-    drops_history: bool
-    """Whether history within the retention may be compacted to make room for writes."""
     table: TableWriter | None = None
     """Tells clients which of their cached responses are still current."""
 
@@ -46,7 +44,7 @@ class UnattendedTasks(PeriodicTask):
         self._node = node
         self._leases: LeaseFile | None = None
         self._table = options.table and TableKeeper(options.table, node.local, node.applier)
-        space.reserve_disk(wal, drops_history=options.drops_history)
+        space.reserve_disk(wal)
 
     async def start(self) -> None:
         """Restore the leases' saved expiry times; call it after the node's start, before serving.

@@ -9,30 +9,50 @@ from pykvd.cluster.maintenance.autopilot import Autopilot
 from pykvd.cluster.maintenance.checksums import MemberChecksums
 from pykvd.cluster.maintenance.consistency import INTERVAL, ConsistencyMonitor
 from pykvd.cluster.space.admission import Space
+from pykvd.cluster.space.alarm import SpaceAlarm
+from pykvd.cluster.space.freeing import Freeing
+from pykvd.cluster.space.usage import Usage
 from pykvd.server.forming.initial_data import initial_data_of
 from pykvd.server.forming.peer_poller import PeerPoller
 from pykvd.server.forming.split_brain_guard import Controls, SplitBrainGuard
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from pykvd.cluster.node.node import Node
     from pykvd.config import Config
     from pykvd.net.tls import TlsClient
 
 
 def make_space(
-    node: Node, limit: int, *, auto_disarm: bool = False, defragments: bool = False
+    node: Node,
+    quota: int,
+    *,
+    auto_disarm: bool = False,
+    compacts_early: bool = False,
+    expired: Callable[[], int] | None = None,
 ) -> Space:
-    """Build the task that enforces the storage quota and owns the alarm NOSPACE."""
-    space = Space(
-        node.local,
+    """Build the task that enforces the storage quota, frees space and owns the alarm NOSPACE.
+
+    With a retention, `expired` returns the revision up to which history has outlived it.
+    """
+    local = node.local
+    proposals = node.writes.proposals
+    usage = Usage(node.applier, quota)
+    alarm = SpaceAlarm(local, node.applier, proposals, node.peers, usage, auto_disarm=auto_disarm)
+    freeing = Freeing(
+        local,
         node.applier,
-        node.writes.proposals,
-        node.peers,
+        proposals,
+        usage,
         committer=node.committer,
         sweeper=node.sweeper,
-        limit=limit,
-        auto_disarm=auto_disarm,
-        defragments=defragments,
+        defragments=auto_disarm or expired is not None,
+        compacts_early=compacts_early,
+        expired=expired,
+    )
+    space = Space(
+        local, node.applier, node.committer, quota=quota, usage=usage, alarm=alarm, freeing=freeing
     )
     node.apply_events.space = space
     return space

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pykvd.cluster.node.leader.leader import LeaderParts
-from pykvd.cluster.space.admission import Space
+from pykvd.cluster.space.alarm import SpaceAlarm
 from pykvd.common.etcd.errors import Failure
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
@@ -100,7 +100,7 @@ def test_the_simulation_detects_a_nospace_alarm_that_stays_although_there_is_roo
     async def forget(*_: object) -> None:
         pass
 
-    monkeypatch.setattr(Space, "_end_alarms", forget)
+    monkeypatch.setattr(SpaceAlarm, "_end_alarms", forget)
     settings = {"quota_bytes": 80_000, "value_bytes": 1000, "compaction": True, "users": ()}
     often = {"weights": {"put": 3.0, "compact": 1.0}, "think_seconds": 0.1, "membership": False}
     assert "its alarm NOSPACE stays" in first_failure((), **settings, **often)

@@ -31,9 +31,9 @@ DISK: Final = "disk"
 ADVICE: Final = {
     "NOSPACE": (
         "The database of member {member:x} has reached its quota, and writes are refused. "
-        "pykvctl doctor says whether pykvctl defrag --cluster is enough, or history or keys must "
-        "go first; or raise --quota-backend-bytes. If the alarm then stays: pykvctl alarm disarm. "
-        "--auto-compaction-retention keeps history from filling the store again."
+        "pykvctl doctor says whether history or keys must go; or raise --quota-backend-bytes. "
+        "If the alarm then stays: pykvctl alarm disarm. --auto-compaction-retention with "
+        "--early-compaction keeps history from filling the store again."
     ),
     "CORRUPT": (
         "The data of member {member:x} differs from that of the others, and writes are refused. "

@@ -13,7 +13,8 @@ from pykvd.store.auth.tokens import Tokens
 SHARED = (
     *("heartbeat-interval", "election-timeout", "pre-vote"),
     *("quota-backend-bytes", "max-request-bytes", "max-txn-ops"),
-    *("auto-compaction-mode", "auto-compaction-retention", "snapshot-format"),
+    *("auto-compaction-mode", "auto-compaction-retention", "early-compaction"),
+    *("auto-disarm", "snapshot-format"),
     *("backup-every", "backup-keep", "backup-log", "backup-lag"),
     *("max-learners", "min-members", "remove-dead-after"),
     *("client-cert-auth", "peer-client-cert-auth", "auth-token-ttl", "enable-v2"),

@@ -26,7 +26,7 @@ def still_full(members: Sequence[pb.MemberStatus]) -> Iterator[str]:
         return
     way = (
         "history or live keys fill the store: `pykvctl doctor` says how to free space, and "
-        "--auto-compaction-retention limits the history"
+        "--auto-compaction-retention with --early-compaction limits the history"
     )
     worst = max((each.status for each in full), key=lambda status: status.dbSize)
     # All members hold the same data, so the smallest size in use is what the data need. Larger ones

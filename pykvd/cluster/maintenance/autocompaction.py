@@ -75,6 +75,9 @@ class AutoCompactor(PeriodicTask):
         #: After `resume`, the revision that the stored revision times show to be overdue for
         #: compaction. It is compacted once this member leads.
         self._overdue: int | None = None
+        #: In mode `periodic`, a revision after which all history is younger than the retention by
+        #: the monotonic clock, whatever the wall clock says.
+        self._young_after: int | None = None
 
     def start(self) -> None:
         """Start the compaction task, unless the retention is 0."""
@@ -98,6 +101,14 @@ class AutoCompactor(PeriodicTask):
         self._overdue = self._expired_at(now if self._is_urgent() else min(now, written or 0))
         await self._compact_at_start(self._overdue)
 
+    def expired(self) -> int:
+        """Return the revision that exceeds the retention now, with all pauses counted in full.
+
+        A member compacts to that revision before it refuses a write for space.
+        """
+        revision = self._expired_at(self._local.machine.time_ns(), cuts_pauses=False)
+        return revision if self._young_after is None else min(revision, self._young_after)
+
     async def _compact_at_start(self, revision: int) -> None:
         """Compact before the member serves if possible, since it may run only for moments."""
         clock = asyncio.get_running_loop().time
@@ -109,10 +120,11 @@ class AutoCompactor(PeriodicTask):
             await asyncio.sleep(START_POLL_S)
         await self._compact(revision)
 
-    def _expired_at(self, time_ns: int, elapsed_s: float = 0.0) -> int:
+    def _expired_at(self, time_ns: int, elapsed_s: float = 0.0, *, cuts_pauses: bool = True) -> int:
         """Return the revision that exceeds the retention; 0 or less if none does.
 
         The moment is `elapsed_s` seconds, by the monotonic clock, after the wall clock's `time_ns`.
+        While space is short, pauses between writes always count in full.
         """
         if not self._retention:
             return 0
@@ -121,7 +133,11 @@ class AutoCompactor(PeriodicTask):
         if self._mode != "periodic":
             return self._applier.store.revision_before(int(self._retention))
         with suppress(UncertainTimeError):
-            then = self._time_before(time_ns, int((self._retention - elapsed_s) * 1e9))
+            age_ns = int((self._retention - elapsed_s) * 1e9)
+            if cuts_pauses and not self._is_urgent():
+                then = self._time_before(time_ns, age_ns)
+            else:
+                then = time_ns - age_ns
             # If the clock has been set back since `time_ns`, believe the clock that keeps more.
             then = max(0, min(then, now - int(self._retention * 1e9)))
             revision = self._applier.revision_times.revision_at(then, newest, now)
@@ -132,12 +148,7 @@ class AutoCompactor(PeriodicTask):
         return 0
 
     def _time_before(self, time_ns: int, age_ns: int) -> int:
-        """Return the stored time that is `age_ns` before `time_ns`, with long pauses cut short.
-
-        While space is short, pauses count in full.
-        """
-        if self._is_urgent():
-            return time_ns - age_ns
+        """Return the stored time that is `age_ns` before `time_ns`, with long pauses cut short."""
         # Even the times of a store that never pauses are over a second apart.
         longest = max(int(PAUSE_PART * self._retention * 1e9), 2 * RESOLUTION_NS)
         stored = chain(self._applier.revision_times.newest_first(), self._old_times.newest_first())
@@ -173,6 +184,7 @@ class AutoCompactor(PeriodicTask):
         ticks = 0
         while True:
             samples.append(self._applier.store.revision)
+            self._young_after = samples[0]
             await self._keep_old_times()
             await asyncio.sleep(interval)
             ticks += 1

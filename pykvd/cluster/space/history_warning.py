@@ -88,7 +88,8 @@ class HistoryWarning(PeriodicTask):
     """Logs a warning when uncompacted history threatens to fill the quota, disk or memory.
 
     It runs on a member without automatic compaction. A `quota` of 0 leaves the disk as the limit.
-    `memory` returns the bytes that the process uses, and the bytes that are left for it.
+    History cannot fill the quota of a member that `compacts_early`. `memory` returns the bytes that
+    the process uses, and the bytes that are left for it.
     """
 
     def __init__(
@@ -98,6 +99,7 @@ class HistoryWarning(PeriodicTask):
         sweeper: Sweeper,
         *,
         quota: int,
+        compacts_early: bool,
         memory: Callable[[], tuple[int, int] | None],
     ) -> None:
         super().__init__()
@@ -106,6 +108,7 @@ class HistoryWarning(PeriodicTask):
         self._store = applier.store
         self._sweeper = sweeper
         self._quota = quota or math.inf
+        self._compacts_early = compacts_early
         self._memory_use = memory
         self._space = _Resource(self._in_file)
         self._memory = _Resource(self._in_memory)
@@ -138,7 +141,8 @@ class HistoryWarning(PeriodicTask):
         used = store.backend.size_in_use
         on_disk = store.backend.size + free_bytes(self._local.directory)
         left = max(0, int(min(self._quota, on_disk)) - used)
-        if history := await self._space.excess(used, left):
+        can_fill = on_disk < self._quota or not self._compacts_early
+        if can_fill and (history := await self._space.excess(used, left)):
             self._warn("the disk" if on_disk < self._quota else "the quota", history, left)
         if (memory := self._memory_use()) and (history := await self._memory.excess(*memory)):
             self._warn("the memory", history, left=memory[1])
@@ -146,8 +150,9 @@ class HistoryWarning(PeriodicTask):
     def _warn(self, what: str, history: int, left: int) -> None:
         _log.warn(
             f"history is filling {what}, and writes will stop: nothing compacts it. Restart with "
-            "--auto-compaction-retention=1h (in a Config, auto_compaction_retention), or discard "
-            f"the history up to now with `pykvctl compaction {self._revision}`",
+            "--auto-compaction-retention=1h and --early-compaction (in a Config, "
+            "auto_compaction_retention and early_compaction), or discard the history up to now "
+            f"with `pykvctl compaction {self._revision}`",
             history_bytes=history,
             left_bytes=left,
         )

@@ -51,7 +51,9 @@ LIVE_KEYS = (
     "delete keys (`pykvctl del --prefix PREFIX`) and run doctor again, or restart the members "
     "with a higher `--quota-backend-bytes`"
 )
-RETENTION = "`--auto-compaction-retention` keeps history from filling the store"
+RETENTION = (
+    "`--auto-compaction-retention` with `--early-compaction` keeps history from filling the store"
+)
 #: A few commits after a defragmentation, a store's file has this many bytes of free pages again. So
 #: the doctor does not count them as space that defragmenting would free.
 ALWAYS_FREE = 64 << 10
@@ -104,8 +106,8 @@ def _blames_no_member(facts: Facts) -> bool:
 def _disarm(facts: Facts) -> str:
     """The advice on how to end an alarm once its cause is gone.
 
-    etcd never ends an alarm by itself. Whether pykvd does depends on its flags and on what raised
-    the alarm, and no member reports those.
+    etcd never ends an alarm by itself. Whether pykvd does also depends on what raised the alarm,
+    which no member reports.
     """
     if any(each.release.startswith("etcd") for each in facts.members):
         return "to end the alarm, run `pykvctl alarm disarm`"
@@ -145,6 +147,7 @@ def _fullest(facts: Facts) -> MemberFacts | None:
 def _way_to_room(member: MemberFacts) -> str:
     """The advice for what fills a member's file: free pages, history or live keys."""
     defragment = "`pykvctl defrag --cluster`"
+    defragments_itself = member.settings.get("auto-disarm") == "true"
     # A large write can raise NOSPACE while the store's file is still well below the quota. In that
     # case, judge whether defragmenting helps by comparing the bytes in use with the file's size,
     # not with the quota.
@@ -155,7 +158,8 @@ def _way_to_room(member: MemberFacts) -> str:
     if any(member.size_in_use + ALWAYS_FREE < goal <= member.size for goal in goals):
         return f"free the unused space with {defragment}, and run doctor again"
     if member.metrics.value("pykvd_store_compacting"):
-        return f"a compaction is still freeing space: run {defragment}, then doctor again"
+        first = "" if defragments_itself else f"{defragment}, then "
+        return f"a compaction is still freeing space: run {first}doctor again"
     revision = int(member.metrics.value("etcd_debugging_mvcc_current_revision") or 0)
     revision = revision or (member.status.header.revision if member.status else 0)
     compacted = member.metrics.value("etcd_debugging_mvcc_compact_revision")
@@ -165,10 +169,11 @@ def _way_to_room(member: MemberFacts) -> str:
         first = "defragment first, unless you have since the last compaction; only then "
         advice = first + LIVE_KEYS if (compacted or 0) > 0 else LIVE_KEYS
         return f"live keys fill the store, so a compaction frees nothing: {advice}"
+    then = "" if defragments_itself else f", then {defragment}"
     return (
-        f"drop all history with `pykvctl compaction --physical {revision or 'REVISION'}`, then "
-        f"{defragment} (if you still have a deletion to undo, compact only to the revision before "
-        f"it); if that frees too little, {LIVE_KEYS}"
+        f"drop all history with `pykvctl compaction --physical {revision or 'REVISION'}`{then} "
+        "(if you still have a deletion to undo, compact only to the revision before it); if that "
+        f"frees too little, {LIVE_KEYS}"
     )
 
 

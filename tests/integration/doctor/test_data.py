@@ -40,7 +40,9 @@ def test_doctors_advice_clears_a_nospace_alarm_caused_by_live_keys():
         assert "--quota-backend-bytes" in advice
         assert "if the alarm does not end by itself" in advice
         doctor.run(re.search("`pykvctl (del .*?)`", advice)[1].replace("PREFIX", "junk/"))
-        doctor.follow(doctor.finds("alarms", "NOSPACE"), 2)
+        finding = doctor.finds("alarms", "NOSPACE")
+        assert "defrag" not in finding["advice"]
+        doctor.follow(finding, 1)
         doctor.is_content("alarms")
         assert has_room(server)
 

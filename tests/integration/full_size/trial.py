@@ -93,19 +93,23 @@ def contents(client):
     return {kv.key: (kv.mod_revision, zlib.crc32(kv.value)) for kv in client.scan("/", prefix=True)}
 
 
+def wait_for_the_alarm_to_end(client):
+    wait_until(lambda: not client.maintenance.alarms(), "the alarm to end", PATIENCE_S, pause=1)
+
+
 def free_live_keys(client):
     fill(client, lambda batch: f"/{batch % 6}/{batch}")
     delete, _ = advice("live keys fill")
     run(delete.replace("PREFIX", "/0/"))
-    compact, defragment, _, disarm = advice("drop all history")
-    run(compact, defragment, disarm)
+    run(advice("drop all history")[0])
+    wait_for_the_alarm_to_end(client)
     client.put("/after", "deleting")
 
 
 def free_history(client):
     fill(client, lambda _: "/rewritten")
     run(advice("drop all history")[0])
-    run(*advice("free the unused space"))
+    wait_for_the_alarm_to_end(client)
     return client.put("/after", "compacting").revision
 
 

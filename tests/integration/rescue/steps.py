@@ -318,6 +318,17 @@ def disarm_what_is_listed(scene):
         scene.client.maintenance.disarm(alarm.member_id)
 
 
+def disarm(scene, _):
+    scene.must("alarm disarm")
+
+
+def wait_for_the_defragmentation(scene, _):
+    def is_done():
+        return scene.client.maintenance.status().db_size < QUOTA / 4
+
+    wait_until(is_done, "the member to defragment itself", pause=0.1)
+
+
 def wait_for_the_alarm_to_end(scene, _):
     wait_until(lambda: not scene.client.maintenance.alarms(), "the alarm to end", pause=0.1)
 
@@ -326,6 +337,6 @@ def wait_for_the_alarm_to_end(scene, _):
 DROP_HISTORY = (
     ask_the_doctor,
     typed("compaction --physical"),
-    typed("defrag --cluster"),
+    wait_for_the_defragmentation,
     wait_for_the_alarm_to_end,
 )

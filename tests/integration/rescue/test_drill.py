@@ -333,9 +333,10 @@ DRILL = {
         aim=do.files_are_small,
     ),
     "defrag, in Python": Row(
+        scene=ONE_WITH_LASTING_ALARMS,
         accident=[do.fill_with_history, do.compact],
         rescue=lambda client, _: client.maintenance.defragment(),
-        advice=[do.wait_for_the_alarm_to_end],
+        advice=[do.disarm],
         aim=do.takes_writes,
     ),
     "defrag without a compaction": Row(
@@ -358,11 +359,11 @@ DRILL = {
         aim=do.takes_writes,
     ),
     "defrag one member of three": Row(
-        scene=THREE,
+        scene=partial(THREE, flags=["--auto-disarm=false"]),
         accident=[do.fill_with_history, do.compact],
         rescue="defrag",
         warns="n2 and n3 are still full",
-        advice=[typed("defrag --cluster"), do.wait_for_the_alarm_to_end],
+        advice=[typed("defrag --cluster"), do.disarm],
         aim=do.takes_writes,
     ),
     "defrag --data-dir": Row(
@@ -400,6 +401,7 @@ DRILL = {
         aim=do.takes_writes,
     ),
     "disarm before a defrag, in Python": Row(
+        scene=ONE_WITH_LASTING_ALARMS,
         accident=[do.fill_with_history, do.compact],
         rescue=disarm,
         warns="n1 is still full",

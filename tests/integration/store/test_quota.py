@@ -7,7 +7,8 @@ import grpc
 import grpc.aio
 import pytest
 
-from pykvd.cluster.space import admission
+from pykvd.cluster.space import admission, freeing
+from pykvd.common.etcd.quota import SHORT
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.member import Server
 from pykvd.server.wiring import make_space
@@ -113,7 +114,7 @@ async def test_a_nospace_alarm_raised_by_a_client_is_not_cleared_automatically(
         node = server._node
         assert node
         await client.alarm(rpc.AlarmRequest.ACTIVATE, rpc.NOSPACE, node.local.member_id)
-        keeper = make_space(node, QUOTA, auto_disarm=True, defragments=True)
+        keeper = make_space(node, QUOTA, auto_disarm=True)
         await keeper.check()
         assert await client.alarm(rpc.AlarmRequest.GET) == [rpc.NOSPACE]
 
@@ -131,7 +132,7 @@ async def test_auto_compaction_and_auto_defrag_recover_a_full_store_unattended(
 
     monkeypatch.setattr(Backend, "defragment", failing)
     monkeypatch.setattr(admission, "INTERVAL", 0.1)
-    monkeypatch.setattr(admission, "PAUSE_AFTER_FAILURE", 0.0)
+    monkeypatch.setattr(freeing, "PAUSE_AFTER_FAILURE", 0.0)
     retention = {"auto_compaction_retention": "200ms"}
     async with serving(tmp_path, quota_backend_bytes=QUOTA, **retention) as client:
         # Live keys, as the compactions could keep up with a slow writer that overwrites one.
@@ -142,7 +143,7 @@ async def test_auto_compaction_and_auto_defrag_recover_a_full_store_unattended(
 
         async def has_room() -> bool:
             size = (await client.status()).dbSize
-            return size < admission.SHORT * QUOTA and await is_writable(client)
+            return size < SHORT * QUOTA and await is_writable(client)
 
         await eventually(has_room, "room")
     assert not failures

@@ -133,7 +133,7 @@ class Checks:
     def at_rest(self) -> bool:
         """Whether all members have applied everything."""
         members = self._members()
-        if any(process.serving and process.offered.space.may_disarm() for process in members):
+        if any(process.serving and process.offered.space.alarm.may_disarm() for process in members):
             return False
         return {process.node.committer.index for process in members} == {self.raft.commit}
 
@@ -149,5 +149,5 @@ class Checks:
             self.loaded(process)
             if not process.serving:
                 raise Violation(f"m{process.id} does not serve clients")
-            if self._world.plan.quota_bytes and process.offered.space.may_disarm():
+            if self._world.plan.quota_bytes and process.offered.space.alarm.may_disarm():
                 raise Violation(f"m{process.id} has room again, and its alarm NOSPACE stays")

@@ -56,9 +56,7 @@ class Offered:
             node.writes.proposals,
             node.reads,
         )
-        self.space = space = make_space(
-            node, world.plan.quota_bytes, auto_disarm=True, defragments=world.plan.compaction
-        )
+        self.space = space = make_space(node, world.plan.quota_bytes, auto_disarm=True)
         access = Access(applier, node.committer, node.audit)
         lease = LeaseService(local, applier, proposals, reads, node.peers, space, access)
         answers = make_answers(node, local.directory, MemoryBudget())

@@ -20,7 +20,7 @@ class Member:
             SimpleNamespace(directory=directory),
             machine.applier,
             SimpleNamespace(sweeping=False),
-            **{"quota": QUOTA, "memory": lambda: None} | given,
+            **{"quota": QUOTA, "compacts_early": False, "memory": lambda: None} | given,
         )
 
     def fill(self, key, *, until, size=20_000):

@@ -66,6 +66,7 @@ def test_the_flags_that_etcd_lacks_are_exactly_the_expected_set() -> None:
         "bootstrap-expect",
         "connection-memory-bytes",
         "discovery-service",
+        "early-compaction",
         "enable-ui",
         "hold-level",
         "join",

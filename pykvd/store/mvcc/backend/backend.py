@@ -151,6 +151,8 @@ class Backend:
         self._switched: queue.SimpleQueue[bool] = queue.SimpleQueue()
         #: The data file's size in bytes as of the last commit, with and without its free pages.
         self.size, self.size_in_use = environment.sizes()
+        #: How many records were removed since the data file was opened or replaced.
+        self.removed_records = 0
         #: Bytes of records that are not in the file yet.
         self.uncommitted_bytes = 0
         #: The exports (streamed copies of the store) that are in progress; the writer thread adds
@@ -216,6 +218,7 @@ class Backend:
         pending = self._pending
         oldest = self._oldest_recent()
         pending.deleted += record_ids
+        self.removed_records += len(record_ids)
         for record_id in filter(oldest.__le__, record_ids):
             self._recent.pop(record_id, None)
             if pending.records and record_id >= pending.records[0]:
@@ -508,6 +511,7 @@ class Backend:
         self.environment = successor
         self._attach(successor)
         self.size, self.size_in_use = successor.sizes()
+        self.removed_records = 0
         switched()
         self._switched.put(True)
 

@@ -38,7 +38,7 @@ MAY_DIFFER = {
         watch-progress-notify-interval stabilization-time
     """,
     "precautions that a member takes by itself": """
-        strict-reconfig-check auto-disarm feature-gates
+        strict-reconfig-check feature-gates
         corrupt-check-time compact-hash-check-time downgrade-check-time
     """,
     "the member's logs, metrics and traces": """

@@ -5,6 +5,7 @@ import errno
 import shutil
 import urllib.request
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from urllib.error import HTTPError
 
 import pytest
@@ -34,9 +35,10 @@ WRITES = GROWING | {"DeleteRange": rpc.DeleteRangeRequest(key=b"k")}
 async def serving(directory, drops_history=None, port=None, **options):
     """With `drops_history` it runs as under `pykvd.open`."""
     config = Config(listen_peer_urls=(), unsafe_no_fsync=True, **options)
+    config = replace(config, early_compaction=bool(drops_history))
     server = Server(config, data_dir=directory / "data", port=port)
     if drops_history is not None:
-        server._unattended = Unattended(directory / "leases", lambda _: 0, drops_history)
+        server._unattended = Unattended(directory / "leases", lambda _: 0)
     async with server:
         yield Member(server)
 

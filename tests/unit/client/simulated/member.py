@@ -134,7 +134,7 @@ class Member:
         """Make the store's quota as small as the store is, or lift it."""
         self._limit = self._node.store.backend.size * is_full
         self._services.space.quota = self._limit
-        self._services.space._limit = self._limit or float("inf")
+        self._services.space.usage.limit = self._limit or float("inf")
 
     # Calls
 

@@ -1,0 +1,137 @@
+"""Raises and lifts the alarm NOSPACE.
+
+Every member raises the alarm for its own file. Only the leader lifts alarms; the others ask it to.
+
+Invariant: a member has its own alarm lifted only if its file is smaller than `_raised_at` and below
+SHORT of the quota, so that the next write does not raise the alarm again.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from pykvd.cluster.node.responder import IGNORED
+from pykvd.common.etcd.errors import Failure, RpcError
+from pykvd.common.etcd.quota import SHORT
+from pykvd.common.logs import get_logger
+from pykvd.common.logs.repeats import Repeats
+from pykvd.pb import rpc_pb2 as rpc
+from pykvd.store.apply.commands import Command
+
+if TYPE_CHECKING:
+    from pykvd.cluster.node.local_member import LocalMember
+    from pykvd.cluster.node.peers import Peers
+    from pykvd.cluster.node.write.proposals import Proposals
+    from pykvd.cluster.space.usage import Usage
+    from pykvd.store.apply.applier import Applier
+
+#: The peer call by which a member with free space asks the leader to lift its alarm.
+DISARM = "disarm"
+
+_log = get_logger("quota")
+
+
+class SpaceAlarm:
+    """Owns this member's alarm NOSPACE; with `auto_disarm` it ends once there is room again."""
+
+    def __init__(
+        self,
+        local: LocalMember,
+        applier: Applier,
+        proposals: Proposals,
+        peers: Peers,
+        usage: Usage,
+        *,
+        auto_disarm: bool,
+    ) -> None:
+        self._local = local
+        self._applier = applier
+        self._proposals = proposals
+        self._peers = peers
+        self._usage = usage
+        self._auto_disarm = auto_disarm
+        #: The store's size in bytes when this member last raised the alarm; 0 if it never did.
+        self._raised_at = 0.0
+        self._repeats = Repeats()
+        #: The members that had an alarm when this member started. After a restore, these are
+        #: members of the old cluster, which will never lift their alarms.
+        self._alarmed_before = {member for member, _ in applier.alarms}
+        peers.serve(DISARM, self._disarm)
+
+    def start(self) -> None:
+        """Take over an alarm from before a restart; call it after the node has started."""
+        if self.is_active():
+            # The store's size at that alarm is unknown; infinity stands for that.
+            self._raised_at = math.inf
+
+    def is_active(self) -> bool:
+        """Return whether the cluster has the alarm NOSPACE for this member."""
+        return (self._local.member_id, rpc.NOSPACE) in self._applier.alarms
+
+    def may_disarm(self) -> bool:
+        """Return whether this member's alarm is active although there is room again.
+
+        There is room if the file is clearly below the quota, and smaller than at the alarm. An
+        alarm that came from a large request, which did not fit although the file is small, stays
+        until the file shrinks. So does an alarm that a client has raised.
+        """
+        usage = self._usage
+        return usage.size < min(self._raised_at, SHORT * usage.limit) and self.is_active()
+
+    def activate(self) -> None:
+        """Propose this member's alarm, unless it is active."""
+        if self.is_active():
+            return
+        self._raised_at = self._usage.size
+        _log.warn(
+            "database space exceeded: `pykvctl doctor` says how to make room. With "
+            "--early-compaction, history never fills the store",
+            size=self._usage.size,
+            quota=self._usage.limit,
+        )
+        request = _request(self._local.member_id, rpc.AlarmRequest.ACTIVATE)
+        self._proposals.propose(Command.ALARM, request.SerializeToString(), request, IGNORED)
+
+    async def check(self) -> None:
+        """Lift the alarms whose cause is gone, if `auto_disarm` allows it. Logs errors."""
+        if not self._auto_disarm:
+            return
+        try:
+            await self._end_alarms()
+        except RpcError as error:
+            if self._repeats.wants(error.message):
+                _log.warn("could not lift the alarm NOSPACE; trying again", error=error.message)
+
+    async def _end_alarms(self) -> None:
+        if self.may_disarm():
+            own = self._local.member_id.to_bytes(8, "big")
+            await (
+                self._disarm(own) if self._local.is_leader else self._peers.ask_leader(DISARM, own)
+            )
+        if self._local.is_leader:
+            for member, kind in sorted(self._applier.alarms):
+                if kind == rpc.NOSPACE and self._is_gone(member):
+                    await self._disarm(member.to_bytes(8, "big"))
+
+    def _is_gone(self, member: int) -> bool:
+        membership = self._local.membership
+        inherited = member in self._alarmed_before and member not in membership.members
+        return inherited or member in membership.removed
+
+    async def _disarm(self, payload: bytes) -> bytes:
+        """As leader, lift the alarm of a member that has room or was removed. Raises RpcError."""
+        member = int.from_bytes(payload, "big")
+        if not self._local.is_leader:
+            raise Failure.NO_LEADER.error()
+        await self._proposals.execute(Command.ALARM, _request(member, rpc.AlarmRequest.DEACTIVATE))
+        _log.info(
+            "lifted the alarm NOSPACE: there is room again",
+            member_id=f"{member:x}",
+            name=self._peers.name_of(member),
+        )
+        return b""
+
+
+def _request(member: int, action: rpc.AlarmRequest.AlarmAction) -> rpc.AlarmRequest:
+    return rpc.AlarmRequest(memberID=member, action=action, alarm=rpc.NOSPACE)

@@ -1,0 +1,158 @@
+"""A server frees its own space: by defragmenting, and by the compactions that it was allowed."""
+
+import os
+import shutil
+import time
+from contextlib import contextmanager, suppress
+from functools import partial
+
+import pytest
+
+import pykvd
+from pykvd.client import errors
+from pykvd.cluster.node.machine import THIS_MACHINE
+from pykvd.cluster.node.node import Node
+from pykvd.cluster.space import admission
+from tests.harness import wait_until
+
+QUOTA = 4 << 20
+VALUE = os.urandom(50_000)
+DAY_NS = 86_400 * 10**9
+
+
+@pytest.fixture(autouse=True)
+def frequent_checks(monkeypatch):
+    monkeypatch.setattr(admission, "INTERVAL", 0.05)
+
+
+@pytest.fixture
+def serving(tmp_path):
+    @contextmanager
+    def serving(**options):
+        config = pykvd.Config(
+            data_dir=tmp_path / "data",
+            quota_backend_bytes=QUOTA,
+            backend_batch_limit=1,
+            unsafe_no_fsync=True,
+            **options,
+        )
+        with pykvd.serve(config, port=0) as server, server.client() as client:
+            yield client
+
+    return serving
+
+
+@pytest.fixture
+def skip_a_day(monkeypatch):
+    ahead = [0]
+    machine = THIS_MACHINE._replace(time_ns=lambda: time.time_ns() + sum(ahead))
+    monkeypatch.setattr("pykvd.server.running.Node", partial(Node, machine=machine))
+    return lambda: ahead.append(DAY_NS)
+
+
+def rewrite(client, share):
+    """Write that share of the quota to one key; returns the last revision."""
+    count = int(share * QUOTA / len(VALUE))
+    return max(client.put("key", VALUE).revision for _ in range(count))
+
+
+def fill(client):
+    with pytest.raises(errors.NoSpace):
+        rewrite(client, 2)
+    wait_until(client.maintenance.alarms, "the alarm")
+
+
+def compact(client):
+    client.compact(client.maintenance.status().revision, physical=True)
+
+
+def wait_for_room(client):
+    wait_until(lambda: not client.maintenance.alarms(), "the alarm to end")
+    assert client.maintenance.status().db_size < 0.8 * QUOTA
+    client.put("key", VALUE)
+
+
+def logged(caplog, text):
+    return [each for each in caplog.records if text in each.getMessage()]
+
+
+def test_one_compaction_ends_nospace_without_a_retention(serving, caplog):
+    with serving() as client:
+        fill(client)
+        assert client.get("key", revision=2)
+        assert "--early-compaction" in logged(caplog, "space exceeded")[0].getMessage()
+        compact(client)
+        wait_for_room(client)
+
+
+def test_one_compaction_ends_nospace_if_history_and_live_keys_share_their_pages(serving):
+    with serving() as client:
+        with suppress(errors.NoSpace):
+            for batch in range(1000):
+                names = (f"{kind}/{batch}/{n}" for n in range(25) for kind in ("old", "kept"))
+                client.put_many(dict.fromkeys(names, VALUE[:300]))
+        wait_until(client.maintenance.alarms, "the alarm")
+        client.delete("old/", prefix=True)
+        compact(client)
+        wait_for_room(client)
+
+
+def test_without_auto_disarm_a_compacted_file_stays_full(serving):
+    with serving(auto_disarm=False) as client:
+        fill(client)
+        compact(client)
+        client.maintenance.disarm(client.maintenance.alarms()[0].member_id)
+        with pytest.raises(errors.NoSpace):
+            client.put("key", 2 * VALUE)
+
+
+def test_no_defragmentation_begins_whose_copy_would_fill_the_disk(serving, monkeypatch, caplog):
+    usage = shutil.disk_usage("/")._replace(free=1 << 20)
+    with serving() as client:
+        fill(client)
+        monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+        compact(client)
+        wait_until(lambda: logged(caplog, "could not defragment"), "the warning")
+        assert client.maintenance.status().db_size > 0.9 * QUOTA
+
+
+@pytest.mark.parametrize("retention", ["0", "1h"])
+def test_early_compaction_keeps_writes_going_and_warns(serving, caplog, retention):
+    with serving(early_compaction=True, auto_compaction_retention=retention) as client:
+        newest = rewrite(client, 3)
+        assert client.get("key", revision=newest)
+        with pytest.raises(errors.Compacted):
+            client.get("key", revision=2)
+    assert {each.levelname for each in logged(caplog, "compacting early")} == {"WARNING"}
+    assert not logged(caplog, "history is filling")
+
+
+def test_early_compaction_of_a_server_ignores_the_disk(serving, monkeypatch):
+    usage = shutil.disk_usage("/")._replace(free=1 << 20)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    monkeypatch.setattr("pykvd.cluster.space.freeing.CAPACITY_MIN_BYTES", 0)
+    monkeypatch.setattr(admission, "INTERVAL", 0.001)
+    with serving(early_compaction=True) as client:
+        rewrite(client, 0.5)
+        assert client.get("key", revision=2)
+
+
+@pytest.mark.parametrize("is_early", [False, True])
+def test_a_nightly_job_loses_only_expired_history_and_always_fits(
+    serving, skip_a_day, caplog, is_early
+):
+    for _ in range(6):
+        with serving(auto_compaction_retention="1h", early_compaction=is_early) as client:
+            first = client.put("key", "").revision
+            rewrite(client, 0.35)
+            assert client.get("key", revision=first)
+        skip_a_day()
+    assert not logged(caplog, "compacting early")
+
+
+def test_a_clock_that_jumps_under_a_running_server_expires_no_history(serving, skip_a_day):
+    with serving(auto_compaction_retention="1h") as client:
+        rewrite(client, 0.5)
+        skip_a_day()
+        fill(client)
+        assert client.get("key", revision=2)
