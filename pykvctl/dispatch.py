@@ -1,23 +1,47 @@
 """Finds a command, runs it, and turns its outcome into texts and an exit status."""
 
+import re
 import signal
 from collections.abc import Mapping, Sequence
 from errno import ENOSPC
 from functools import partial
 
 from pykvctl.commands import API_VERSION, ROOT
-from pykvctl.errors import CommandError, ExitCode, ReportedError, RequestError, needs_package
+from pykvctl.errors import (
+    BadArgumentsError,
+    CommandError,
+    ExitCode,
+    ReportedError,
+    RequestError,
+    needs_package,
+)
 from pykvctl.options.command import Group
 from pykvctl.options.global_flags import COMPLETION_VARIABLE, given_globally
 from pykvctl.session import Session
 from pykvctl.terminal.streams import Streams, encode
 from pykvd.common.flags.commands import FlagError, Line
+from pykvd.common.gotext.quoting import quote
 from pykvd.common.terminals import is_fancy
 
 NOT_UTF8 = (
     "rpc error: code = Internal desc = grpc: error while marshaling: "
     "string field contains invalid UTF-8"
 )
+#: Commands that name whole keys, and so refuse a URL with a namespace.
+_WITH_WHOLE_KEYS = (
+    "auth app",
+    "backup restore",
+    "check",
+    "make-mirror",
+    "migrate-from",
+    "quota delete",
+    "quota set",
+    "role grant-permission",
+    "role revoke-permission",
+    "snapshot get",
+)
+#: Commands that name their servers or files themselves, and so ignore PYKVD_URL.
+_WITH_OWN_STORE = ("backup", "hosts", "snapshot get")
 
 
 def run(words: Sequence[str], streams: Streams, environ: Mapping[str, str]) -> int:
@@ -52,12 +76,12 @@ def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
         if isinstance(line.command, Group) and line.args:
             raise line.command.unknown_command(line, line.args[0])
     except CommandError as error:
-        streams.error_line(f"Error: {error}")
+        streams.error_line(f"Error: {_without_login(error)}")
         return error.exit_code
     except FlagError as error:
         path = error.ctx.command_path if error.ctx else ROOT.name
         similar = f"\n\nDid you mean this?\n\t--{error.similar}\n" if error.similar else ""
-        streams.error_line(f"Error: {error}{similar}")
+        streams.error_line(f"Error: {_without_login(error)}{similar}")
         streams.error_line(f"Run '{path} --help' for usage.")
         _hint_after_failure(streams)
         return ExitCode.ERROR
@@ -65,6 +89,11 @@ def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
         show_usage(streams, environ, line)
         return ExitCode.SUCCESS
     return _run_command(line, Session(streams, environ, given_globally(line)))
+
+
+def _without_login(error: Exception) -> str:
+    """Return the text of a syntax error, which may quote a misplaced URL with its password."""
+    return re.sub(r"://.*@", "://***@", str(error))
 
 
 def _complete(streams: Streams, environ: Mapping[str, str]) -> int:
@@ -101,6 +130,7 @@ def _run_command(line: Line, session: Session) -> int:
 def _run_and_explain(line: Line, session: Session) -> int:
     """Run a command and print its error; if a call got no response, also print the reason."""
     try:
+        _limit_url(line, session)
         line.command.invoke(line)
     except CommandError as error:
         session.streams.error_line(f"Error: {error}")
@@ -132,6 +162,18 @@ def _run_and_explain(line: Line, session: Session) -> int:
         session.streams.error_line(found.text)
     _hint_after_failure(session.streams)
     return status
+
+
+def _limit_url(line: Line, session: Session) -> None:
+    """Keep a URL from the commands that have their own store, or cannot work in a namespace."""
+    words = line.command_path.split()[1:]
+    names = {" ".join(words), *words[:1]}
+    session.follows_url_variable = names.isdisjoint(_WITH_OWN_STORE)
+    if names.intersection(_WITH_WHOLE_KEYS) and session.namespace:
+        raise BadArgumentsError(
+            f"{' '.join(words)} takes whole keys, and cannot work in the namespace "
+            f"{quote(session.namespace)}: give a --url without it"
+        )
 
 
 def _hint_after_failure(streams: Streams) -> None:

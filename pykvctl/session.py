@@ -7,12 +7,17 @@ environment is read and only then its errors appear, as in etcdctl.
 import os
 import shlex
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import ExitStack
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
-from pykvctl.connection.endpoints import Endpoint, parse_endpoints, without_logins
+from pykvctl.connection.endpoints import (
+    Endpoint,
+    parse_endpoints,
+    refuse_connect_urls,
+    without_logins,
+)
 from pykvctl.errors import (
     BadArgumentsError,
     CommandError,
@@ -21,7 +26,8 @@ from pykvctl.errors import (
     RequestError,
 )
 from pykvctl.options.global_flags import (
-    GLOBAL_OPTIONS,
+    OPTIONS_WITH_VARIABLES,
+    URL_VARIABLE,
     GlobalFlags,
     ShadowedVariableError,
     from_environment,
@@ -33,11 +39,12 @@ from pykvctl.output import Printer, make_printer
 from pykvctl.terminal.hints import hint, hint_about
 from pykvctl.terminal.streams import Streams
 from pykvd.common.gotext.durations import SECOND
-from pykvd.common.gotext.quoting import visible
+from pykvd.common.gotext.quoting import quote, visible
 
 if TYPE_CHECKING:
     from pykvctl.connection.client import Client
     from pykvctl.connection.diagnosis import Leaderless
+    from pykvd.client.inputs.urls import Target
     from pykvd.client.wire.proxy import Router
     from pykvd.daemon.attachment import Attachment
 
@@ -63,6 +70,8 @@ class Session:
         self.logger = LOGGER
         self.dash: int | None = None
         """How many arguments came before `--`; None without one."""
+        self.follows_url_variable = True
+        """False if the command names its servers in an argument of its own."""
         self._clients: list[Client] = []
         self._attachments = ExitStack()
         self.attachment: Attachment | None = None
@@ -76,18 +85,22 @@ class Session:
 
     @cached_property
     def timeout_s(self) -> float:
-        """The request timeout in seconds from --command-timeout, ignoring the environment.
+        """The request timeout in seconds from --command-timeout, or else the URL.
 
         etcdctl sets it before it reads variables, so ETCDCTL_COMMAND_TIMEOUT does not count here.
         """
-        return from_flags(self.given).command_timeout / SECOND
+        return self._with_url(from_flags(self.given), self.given).command_timeout / SECOND
 
     @property
     def cluster_flags(self) -> tuple[str, ...]:
-        """The user's --endpoints and --discovery-srv flags, to repeat in suggested commands.
+        """The flags that name the user's store and namespace, to repeat in suggested commands.
 
         A suggested command that names a revision must reach the same cluster.
         """
+        if self._target and "url" in self.given:
+            return (f"--url {shlex.quote(self._target.shown)}",)
+        if self._target:
+            return (f'--url "${URL_VARIABLE}"',)
         values = {
             "--endpoints": without_logins(self.given.get("endpoints") or ()),
             "--discovery-srv": self.given.get("discovery_srv"),
@@ -105,6 +118,50 @@ class Session:
 
     @cached_property
     def flags(self) -> GlobalFlags:
+        """Global flags, completed from the environment and the URL.
+
+        Flags come first, then --url, then the variables of etcdctl, and then PYKVD_URL.
+        """
+        flags = self._flags_without_url
+        kept = {*self.given}
+        if "url" not in self.given:
+            kept.update(from_environment(self.given, self.environ))
+        return self._with_url(flags, kept)
+
+    def _with_url(self, flags: GlobalFlags, kept: Collection[str]) -> GlobalFlags:
+        if not self._target:
+            return flags
+        from pykvctl.options.url import with_target  # noqa: PLC0415  # slow to import
+
+        return with_target(flags, self._target, kept)
+
+    @cached_property
+    def _target(self) -> "Target | None":
+        """What --url names, or else PYKVD_URL if no endpoints are set; tells of the variable."""
+        has_flag = "endpoints" in self.given or self.given.get("discovery_srv")
+        has_variable = any(map(self.environ.get, ("ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV")))
+        follows = self.follows_url_variable and not (has_flag or has_variable)
+        if "url" not in self.given and not (follows and URL_VARIABLE in self.environ):
+            return None
+        from pykvctl.options.url import target_of  # noqa: PLC0415  # slow to import
+
+        if has_flag:
+            raise BadArgumentsError("give either --url, or --endpoints or --discovery-srv")
+        if "url" in self.given:
+            return target_of("--url", self.given["url"])
+        target = target_of(URL_VARIABLE, self.environ[URL_VARIABLE])
+        store = visible(target.shown.partition("?")[0])
+        inside = f"namespace {quote(target.namespace)}" if target.namespace else "no namespace"
+        self.streams.error_line(f"Using {URL_VARIABLE}: {store}, {inside}")
+        return target
+
+    @property
+    def namespace(self) -> bytes:
+        """The URL's namespace, in which the engine of `client` works; empty without one."""
+        return self._target.namespace.encode() if self._target else b""
+
+    @cached_property
+    def _flags_without_url(self) -> GlobalFlags:
         """Global flags, completed from the environment; warns once about unknown variables."""
         try:
             values = from_environment(self.given, self.environ)
@@ -119,19 +176,21 @@ class Session:
         for variable in unrecognized(self.environ, known=self.quiet_variables):
             self.log("warn", "unrecognized environment variable", environment_variable=variable)
         flags = from_flags({**values, **self.given})
+        refuse_connect_urls(flags.endpoints)
         if flags.debug:
             self._show(flags)
         return flags
 
     def _show(self, flags: GlobalFlags) -> None:
-        for option in GLOBAL_OPTIONS:
+        for option in OPTIONS_WITH_VARIABLES:
             value = getattr(flags, option.name)
             self.streams.error_line(f"{variable_of(option)}={option.type.text(value)}")
 
     @cached_property
     def printer(self) -> Printer:
         """The printer of the chosen format; raises CommandError for an unknown name."""
-        return make_printer(self.flags.write_out, self.streams, hex_bytes=self.flags.hex)
+        flags = self._flags_without_url
+        return make_printer(flags.write_out, self.streams, hex_bytes=flags.hex)
 
     @cached_property
     def endpoints(self) -> list[Endpoint]:
@@ -146,8 +205,9 @@ class Session:
             found = discover(flags.discovery_srv, suffix, self.streams, insecure=insecure)
         return parse_endpoints(found) or self.reach(flags.endpoints)
 
-    def reach(self, texts: Iterable[str]) -> list[Endpoint]:
+    def reach(self, texts: Collection[str]) -> list[Endpoint]:
         """Parse endpoints that the user gave as addresses or as `pykvd.open` directories."""
+        refuse_connect_urls(texts)
         return parse_endpoints([self._reach(text) for text in texts])
 
     def _reach(self, text: str) -> str:
@@ -197,7 +257,10 @@ class Session:
         credentials = self.credentials if login else None
         assert self.printer is not None
         self._dialled = self.endpoints
-        return self._connect(self.endpoints, self.flags, credentials)
+        client = self._connect(self.endpoints, self.flags, credentials)
+        if self.namespace:
+            client.enter_namespace(self.namespace)
+        return client
 
     def connect(self, endpoints: list[Endpoint], flags: GlobalFlags, *, prompt: str) -> "Client":
         """A client for another cluster, ready to call; `prompt` asks for its password."""
@@ -297,6 +360,8 @@ class Session:
         how = f"--endpoints={example}"
         if self.environ.get("ETCDCTL_ENDPOINTS"):
             how = f"put ETCDCTL_ENDPOINTS={example} before the command"
+        if "url" in self.given:
+            how += ", without --url"
         if self.flags.discovery_srv:
             how += ", without --discovery-srv"
         return visible(how)

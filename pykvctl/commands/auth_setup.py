@@ -21,6 +21,7 @@ from pykvctl.session import Session
 from pykvctl.tasks.remaining_access import warn_of_root_password
 from pykvctl.terminal.prompt import user_text
 from pykvd.common.etcd import methods
+from pykvd.common.etcd.keyrange import ends_within_name
 from pykvd.common.etcd.queue_keys import CLAIMS, DELAYS, FAILED
 from pykvd.common.files import durable, owners
 from pykvd.common.files.oserrors import opening
@@ -33,6 +34,10 @@ from pykvd.pb import rpc_pb2 as rpc
 
 #: Seconds that members which were just installed may take to form their cluster.
 FORMING_S = 60.0
+#: Shell text that percent-encodes each byte of the password, which is never printed.
+_ESCAPED_PASSWORD = (
+    """$(printf %s "$ETCDCTL_PASSWORD" | od -An -v -tx1 | tr -d ' \\n' | sed 's/../%&/g')"""  # noqa: S105
+)
 _EARLIER_CERTIFICATES = (
     "every certificate issued for {name} logs in as this user: "
     "if one was lost, run `pykvctl user delete {name}` and choose a new name"
@@ -115,9 +120,9 @@ def app(session: Session, args: list[str], replace: str | None, any_prefix: bool
             lines.append(f"# It needs the folder {quote(str(own))}, and from its file env:")
             lines += os.fsdecode((own / "env").read_bytes()).splitlines()
             hosts = [url(host, 2379) for host in folder.hosts]
-            lines += _url_line(hosts, parameters={"credentials": str(own.resolve())})
+            lines += _url_lines(hosts, prefix, {"credentials": str(own.resolve())})
     elif file:
-        lines += _login(session, name, file if is_new or file.exists() else None)
+        lines += _login(session, name, prefix, file if is_new or file.exists() else None)
     if replace is not None and replace in users:
         _replace(session, replace, name)
         lines.append(f"# User {quote(replace)} is deleted, and {name} has its roles.")
@@ -271,7 +276,7 @@ def _grant(session: Session, role: str, prefix: str) -> bool:
     return wanted[0] not in granted
 
 
-def _login(session: Session, name: str, password_file: Path | None) -> list[str]:
+def _login(session: Session, name: str, prefix: str, password_file: Path | None) -> list[str]:
     """Return the shell lines that let an application log in with its user's password."""
     flags = session.flags
     endpoints = ",".join(map(session.client.url, session.endpoints))
@@ -286,8 +291,8 @@ def _login(session: Session, name: str, password_file: Path | None) -> list[str]
         lines.append("# The user existed, and keeps its password: put that in ETCDCTL_PASSWORD.")
     if flags.cert:
         lines.append("# It also needs a certificate, in ETCDCTL_CERT and ETCDCTL_KEY.")
-    login = f"{percent_encode(name, safe='')}:$ETCDCTL_PASSWORD@"
-    return lines + _url_line(endpoints.split(","), {"ca": values["CACERT"]}, login)
+    login = f"{percent_encode(name, safe='')}:{_ESCAPED_PASSWORD}@"
+    return lines + _url_lines(endpoints.split(","), prefix, {"ca": values["CACERT"]}, login)
 
 
 def _has_windows_marks(file: Path) -> bool:
@@ -299,17 +304,30 @@ def _has_windows_marks(file: Path) -> bool:
     return b"\r" in data or as_utf8(data) != data
 
 
-def _url_line(endpoints: list[str], parameters: dict[str, str], login: str = "") -> list[str]:
-    """Return the shell line that sets the URL of `pykvd.connect`; none for a unix socket.
+def _url_lines(
+    endpoints: list[str], prefix: str, files: dict[str, str], login: str = ""
+) -> list[str]:
+    """Return the shell lines with the URLs of `pykvd.connect`; none for a unix socket.
 
-    The URL has no namespace: a program that sets its own would then use other keys, unnoticed.
+    The URL with the namespace is commented out: a program that adds the prefix itself would use
+    other keys with it, unnoticed.
     """
     schemes, _, hosts = zip(*(each.partition("://") for each in endpoints), strict=True)
     if set(schemes) not in ({"http"}, {"https"}):
         return []
     address = f"{schemes[0].replace('http', 'pykvd')}://{login}{','.join(hosts)}"
-    if "https" in schemes and (given := {name: at for name, at in parameters.items() if at}):
-        address += "?" + urlencode(
-            given, safe="/", errors="surrogateescape", quote_via=percent_encode
-        )
-    return [f'export PYKVD_URL="{address}"']
+    parameters = {name: path for name, path in files.items() if path and "https" in schemes}
+    lines = [
+        "# The URL without the namespace, for a program that adds the prefix to its keys:",
+        _export_url(address, parameters),
+    ]
+    # A URL's namespace is UTF-8, and ends with a separator.
+    if prefix.isprintable() and not ends_within_name(prefix.encode()):
+        lines.append("# The URL with the namespace, for a program whose keys lack the prefix:")
+        lines.append(f"# {_export_url(address, parameters | {'namespace': prefix})}")
+    return lines
+
+
+def _export_url(address: str, parameters: dict[str, str]) -> str:
+    query = urlencode(parameters, safe="/", errors="surrogateescape", quote_via=percent_encode)
+    return f'export PYKVD_URL="{address}{query and "?"}{query}"'

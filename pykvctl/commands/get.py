@@ -153,7 +153,8 @@ def get(
         request.revision = revision_at(session, at, time.time_ns(), session.timeout_s)
 
     with ProgressLine(session, "reading") as progress:
-        if stream:
+        # A namespace translates only unary calls, and the output is the same.
+        if stream and not session.namespace:
             response = rpc.RangeResponse()
             for piece in client.download(
                 RANGE_STREAM, request, session.timeout_s, reach_s=session.timeout_s

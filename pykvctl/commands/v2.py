@@ -37,7 +37,10 @@ _TTL = flag("--ttl", type=SECONDS, default=0, help="Seconds after which the key 
 
 def use_peers(session: Session, peers: list[str]) -> None:
     """Talk to the addresses of `--peers`, if there are any."""
+    if peers and "url" in session.given:
+        fail(session, "give either --url or --peers")
     if peers:
+        session.follows_url_variable = False
         session.endpoints = session.reach(peers)
 
 

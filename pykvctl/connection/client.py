@@ -88,6 +88,12 @@ class Client:
     def _dial(self, text: str) -> FlagTransport:
         return FlagTransport(parse_endpoint(text), self.flags, self._router, self.out_of_space)
 
+    def enter_namespace(self, prefix: bytes) -> None:
+        """Make plans, `unary` and watches work below `prefix`; other calls keep whole keys."""
+        from pykvd.client.core.view import in_namespace  # noqa: PLC0415  # seldom used
+
+        self.engine = in_namespace(self.engine, prefix)
+
     def only(self, endpoint: Endpoint) -> "Client":
         """Return a copy of this client that sends all its calls to one endpoint."""
         # Raises UnicodeEncodeError, which ends the command, if the endpoint is not valid UTF-8.

@@ -1,10 +1,15 @@
 """Endpoints as in etcdctl, where a malformed one fails only when it is dialled."""
 
+import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from pykvctl.errors import BadArgumentsError
 from pykvd.client.wire.endpoint import UNIX, EndpointError, clean, split_scheme
 from pykvd.client.wire.endpoint import Endpoint as Address
+
+# Matches the start of a URL of `pykvd.connect`; `file:2379` is a host with a port.
+_CONNECT_URL = re.compile(r"(?i)pykvds?://|file:(?!\d+$)")
 
 
 class Endpoint(NamedTuple):
@@ -46,6 +51,14 @@ def parse_endpoint(text: str) -> Endpoint:
 def parse_endpoints(texts: list[str]) -> list[Endpoint]:
     """Parse each of the addresses in a list such as that of --endpoints."""
     return [parse_endpoint(text) for text in texts]
+
+
+def refuse_connect_urls(texts: Iterable[str]) -> None:
+    """Raise BadArgumentsError if an endpoint is a URL of `pykvd.connect`, without quoting it."""
+    if any(_CONNECT_URL.match(clean(text)) for text in texts):
+        raise BadArgumentsError(
+            "an endpoint is HOST:PORT or a directory; give a URL of pykvd.connect as --url"
+        )
 
 
 def without_logins(texts: Iterable[str]) -> str:

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Iterator
+from copy import copy
 from dataclasses import dataclass
 from typing import Self
 
@@ -39,6 +40,9 @@ class Watch(BaseWatcher[WatchUpdate]):
     """
 
     def __init__(self, client: Client, request: rpc.WatchCreateRequest) -> None:
+        if client.engine.namespace:
+            request = copy(request)
+            client.engine.namespace.enter_range(request)
         super().__init__(client.engine, WatchPosition(request, fragments=False), None)
         self._client = client
         client.engine.watches.add(self)
@@ -76,6 +80,8 @@ class Watch(BaseWatcher[WatchUpdate]):
         if response.canceled:
             reason = Compacted.text if response.compact_revision else response.cancel_reason
             self._end = WatchUpdate(response, reason or FutureRevision.text)
+        if namespace := self._client.engine.namespace:
+            namespace.leave_events(response.events)
         fresh = self._progress.receive(response)
         unasked = not (response.events or self._progress.wanted or response.watch_id == ALL)
         if response.created or unasked or (response.events and not fresh):

@@ -20,6 +20,7 @@ from pykvd.common.gotext.durations import SECOND
 PREFIX = "ETCDCTL_"
 #: The variable by which a shell asks for completions.
 COMPLETION_VARIABLE = "_PYKVCTL_COMPLETE"
+URL_VARIABLE = "PYKVD_URL"
 FORMATS = ("fields", "json", "protobuf", "simple", "table")
 
 
@@ -46,6 +47,7 @@ class GlobalFlags(NamedTuple):
     max_request_bytes: int
     password: str
     proxy: str
+    url: str
     user: str
     write_out: str
 
@@ -90,9 +92,15 @@ GLOBAL_OPTIONS: list[Option] = [
     _flag("--max-request-bytes", Sized(INT), 0, "maximum request size, in bytes (0: 2097152)"),
     _flag("--password", STRING, "", "password (--user then holds the name only)"),
     _flag("--proxy", STRING, "auto", "use HTTPS_PROXY: always, never, or auto (unless it fails)"),
+    _flag(
+        "--url", STRING, "", "URL of pykvd.connect (default: PYKVD_URL, if no endpoints are set)"
+    ),
     _flag("--user", STRING, "", "username[:password] (prompts if there is no password)"),
     _flag("-w --write-out", STRING, "simple", f"set the output format ({', '.join(FORMATS)})"),
 ]
+
+#: The flags that have an ETCDCTL_* variable; that of --url is `URL_VARIABLE`.
+OPTIONS_WITH_VARIABLES = [option for option in GLOBAL_OPTIONS if option.name != "url"]
 
 
 class ShadowedVariableError(Exception):
@@ -121,7 +129,7 @@ def from_environment(given: Mapping[str, Any], environ: Mapping[str, str]) -> di
     Unreadable values are ignored. Raises ShadowedVariableError for a flag given in both places.
     """
     values: dict[str, Any] = {}
-    for option in GLOBAL_OPTIONS:
+    for option in OPTIONS_WITH_VARIABLES:
         text = environ.get(variable_of(option), "")
         if not text:
             continue
@@ -139,5 +147,5 @@ def unrecognized(environ: Mapping[str, str], *, known: frozenset[str]) -> list[s
 
     Without their values, unlike in etcdctl: one may be a password under a misspelt name.
     """
-    names = known | {variable_of(option) for option in GLOBAL_OPTIONS}
+    names = known | {variable_of(option) for option in OPTIONS_WITH_VARIABLES}
     return [name for name in environ if name.startswith(PREFIX) and name not in names]

@@ -8,6 +8,8 @@ from pykvctl.connection.ranges import key_range
 from pykvctl.errors import RequestError
 from pykvctl.session import Session
 from pykvd.client import errors
+from pykvd.client.core.engine import prefix_of
+from pykvd.client.core.namespace import Namespace
 from pykvd.client.history import delays
 from pykvd.client.services.recipe_keys import queue_of
 from pykvd.common.etcd.methods import TIMELINE_DELETED, Method
@@ -48,6 +50,8 @@ def deleted_while_delayed(client: Client, items: Collection[bytes], timeout_s: f
 def _deleted(client: Client, prefix: bytes, timeout_s: float) -> Iterator[pb.DeletedKey]:
     key, end = key_range(prefix, prefix=True)
     request = pb.DeletedRequest(key=key, range_end=end)
+    namespace = Namespace(prefix_of(client.engine))
+    namespace.enter_range(request)
     while request.key:
         try:
             response = client.unary(_DELETED, request, timeout_s, may_refuse=True)
@@ -55,5 +59,6 @@ def _deleted(client: Client, prefix: bytes, timeout_s: float) -> Iterator[pb.Del
             if error.is_a(errors.Unimplemented, errors.PermissionDenied):
                 return
             raise
+        namespace.leave(response.keys)
         yield from response.keys
         request.key = response.next

@@ -12,6 +12,7 @@ from pykvctl.connection.full_prefixes import enforced_quotas, full_prefixes
 from pykvctl.errors import CommandError, RequestError
 from pykvctl.output.quotas import describe
 from pykvctl.tasks.guarded_writer import GuardedWriter
+from pykvd.client.core.engine import prefix_of
 from pykvd.client.errors import NoSpace
 from pykvd.client.history.differences import Difference
 from pykvd.common.etcd.methods import ALARM
@@ -79,8 +80,9 @@ class _Forecast:
     Usage that the user may not see counts as 0, so that the forecast errs towards fitting.
     """
 
-    def __init__(self, quota: Quota) -> None:
+    def __init__(self, quota: Quota, namespace: bytes) -> None:
         self.quota = quota
+        self._namespace = namespace
         #: Whether this quota is sure to refuse one of the transactions in their present order.
         self.is_refused = False
         self._adds_keys = False
@@ -88,13 +90,14 @@ class _Forecast:
 
     def add(self, transaction: list[Difference]) -> None:
         """Add a transaction to the predicted usage, and note if the quota would refuse it."""
-        changes = [each for each in transaction if each.key.startswith(self.quota.prefix)]
+        prefix = self.quota.prefix
+        changes = [each for each in transaction if (self._namespace + each.key).startswith(prefix)]
         if any(each.added_keys > 0 for each in changes):
             self._adds_keys = True
         if any(each.added_bytes > 0 for each in changes):
             self._adds_bytes = True
         more_keys = sum(each.added_keys for each in changes)
-        more_bytes = sum(each.added_bytes for each in changes)
+        more_bytes = sum(each.added_bytes for each in changes) + more_keys * len(self._namespace)
         self.quota.used_keys += more_keys
         self.quota.used_bytes += more_bytes
         headroom = 0 if more_keys > 0 else HEADROOM_STEP
@@ -127,8 +130,10 @@ def _forecasts(
 
     Without such a quota nothing is compared.
     """
+    namespace = prefix_of(client.engine)
+    prefixes = [namespace + each for each in prefixes]
     forecasts = [
-        _Forecast(quota)
+        _Forecast(quota, namespace)
         for quota in enforced_quotas(client)
         if any(each.startswith(quota.prefix) or quota.prefix.startswith(each) for each in prefixes)
     ]

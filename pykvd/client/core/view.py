@@ -38,12 +38,17 @@ class _View:
     Watchers translate their own messages by `namespace`.
     """
 
+    parent: Engine
+    namespace: Namespace
+
     def __init__(self, parent: Engine, namespace: Namespace) -> None:
-        self.parent = parent
-        self.namespace = namespace
+        vars(self).update(parent=parent, namespace=namespace)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.parent, name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(self.parent, name, value)
 
     def call(
         self,

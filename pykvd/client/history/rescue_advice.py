@@ -7,11 +7,14 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
+from pykvd.client.core.engine import prefix_of
 from pykvd.common.etcd.keyrange import ends_within_name
 from pykvd.common.hints import FROM_BACKUP
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
+
+    from pykvd.client.core.engine import Engine
 
 FULL_PREFIX: Final = (
     "hint: if the quota of a prefix is full (`pykvctl quota list`), raise it, or delete keys, as "
@@ -34,6 +37,11 @@ def _word(key: bytes) -> str:
     if text.isprintable():
         return shlex.quote(text)
     return "$'" + "".join(f"\\x{byte:02x}" for byte in key) + "'"
+
+
+def prefix_for_command(engine: Engine, prefix: bytes, flags: Sequence[str]) -> bytes:
+    """Add the engine's namespace to a prefix, unless pykvctl's `flags` name store and namespace."""
+    return prefix if flags else prefix_of(engine) + prefix
 
 
 def command_line(name: str, key: bytes, *flags: str) -> str:

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core import methods
-from pykvd.client.core.engine import prefix_of
 from pykvd.client.history import delays, history
 from pykvd.client.history.differences import Difference, differences
 from pykvd.client.history.guarded_writes import KEYS_AT_ONCE, GuardedWrites
@@ -21,6 +20,7 @@ from pykvd.client.history.rescue_advice import (
     after_compaction,
     counted,
     keeping_history,
+    prefix_for_command,
     repair_of_leased,
     revert_call,
 )
@@ -340,7 +340,7 @@ class Revert:
             yield REPEAT_DISCARDS
         if self._first_damaged:
             done = self.result()
-            prefix = prefix_of(self._engine) + self._prefix
+            prefix = prefix_for_command(self._engine, self._prefix, flags)
             yield (
                 f"keys with a TTL or lease are not reverted: {done.leased_changed} changed and "
                 f"{done.leased_missing} missing, such as {quote(self._first_damaged)}; "

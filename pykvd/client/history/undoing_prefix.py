@@ -13,7 +13,12 @@ from pykvd.client.core.engine import prefix_of
 from pykvd.client.history import delays
 from pykvd.client.history.accidents import moments_before
 from pykvd.client.history.replaying import replay_of_prefix
-from pykvd.client.history.rescue_advice import counted, keeping_history, revert_command
+from pykvd.client.history.rescue_advice import (
+    counted,
+    keeping_history,
+    prefix_for_command,
+    revert_command,
+)
 from pykvd.client.history.restores import check_not_skipped
 from pykvd.client.history.reverting import restores_any
 from pykvd.client.history.undo_choice import Choice, ended_leases
@@ -366,7 +371,8 @@ class PrefixUndo:
         return self._going_back(named) if named else NO_REVERT
 
     def _going_back(self, moments: dict[int, int]) -> str:
-        return going_back(prefix_of(self._engine) + self._prefix, moments, self._flags)
+        prefix = prefix_for_command(self._engine, self._prefix, self._flags)
+        return going_back(prefix, moments, self._flags)
 
 
 def going_back(prefix: bytes, moments: dict[int, int], flags: Sequence[str]) -> str:

@@ -37,6 +37,8 @@ class Target(NamedTuple):
     namespace: str
     arguments: dict[str, Any]
     """The keyword arguments of `pykvd.open`, or of the client."""
+    shown: str
+    """The URL without its login."""
 
 
 def target_of(url: str | None, default: str | None) -> Target:
@@ -52,6 +54,11 @@ def target_of(url: str | None, default: str | None) -> Target:
         raise ValueError(f"url: give one, or set {VARIABLE}, such as file:app.pykvd")
     if not isinstance(url, str):
         raise TypeError(f"{source}: expected a URL as text, got {type(url).__name__}")
+    return parse_url(source, url)
+
+
+def parse_url(source: str, url: str) -> Target:
+    """Parse a URL; raises a ValueError that begins with `source`."""
     try:
         return _parse(url.strip())
     except ValueError as error:
@@ -85,10 +92,10 @@ def _parse(url: str) -> Target:
         login, _, hosts = authority.rpartition("@")
         arguments |= _login(login) | {"endpoints": _endpoints(hosts)}
         arguments["tls"] = _tls(parameters) if scheme == "pykvds" else None
-        return Target("", namespace, arguments)
+        return Target("", namespace, arguments, url.replace(f"//{authority}", f"//{hosts}", 1))
     if authority not in {"", "localhost"} or not path:
         raise ValueError("expected file:relative/path or file:///absolute/path")
-    return Target(unquote(path, errors="surrogateescape"), namespace, arguments)
+    return Target(unquote(path, errors="surrogateescape"), namespace, arguments, url)
 
 
 def _parameters(scheme: str, query: str) -> dict[str, str]:

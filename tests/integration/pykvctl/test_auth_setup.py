@@ -75,6 +75,11 @@ def test_auth_app_with_certificates_confines_an_application_to_its_prefix() -> N
         moved = here["ETCDCTL_ENDPOINTS"].replace("https", "pykvds")
         with pykvd.connect(f"{moved}?credentials=copied&namespace=/shop/&timeout=60") as db:
             assert db.get_text("a") == "1"
+        assert (
+            ctl({}, "--url", f"{moved}?credentials=copied&namespace=/shop/", "get", "a")[0]
+            == "a\n1\n"
+        )
+        assert f'?credentials={credentials}&namespace=/shop/"' in printed[0]
 
         status, key = ctl(root, "auth", "status"), (home / "users/shop/tls.key").read_bytes()
         assert "already" in ctl(root, "auth", "init")[0]
@@ -147,6 +152,31 @@ def test_auth_app_guides_the_replacement_of_a_leaked_certificate() -> None:
         ctl(root, "user", "delete", "shop")
         ctl(root, "role", "delete", "shop")
         assert "if one was lost" in app("shop", "/shop/")[1]
+
+
+def test_auth_app_prints_two_urls_that_work_with_any_password() -> None:
+    with pykvd.serve(pykvd.Config(bcrypt_cost=4), data_dir="data", port=0) as server:
+        guest = {"ETCDCTL_ENDPOINTS": server.endpoint}
+        ctl(guest, "auth", "init")
+        root = guest | {"ETCDCTL_USER": f"root:{Path('root.password').read_text().strip()}"}
+        Path("shop.password").write_text("a/b+#?%20 @:,$HOME'\"\\né" + "=" * 40 + "\n")
+        printed = ctl(root, "auth", "app", "shop", "/shop & $co/")[0]
+        whole = exported(printed)["PYKVD_URL"]
+        inside = exported(printed.replace("# export", "export"))["PYKVD_URL"]
+        with pykvd.connect(whole) as db:
+            db.put("/shop & $co/a", "1", timeout=60)
+        assert ctl({"PYKVD_URL": inside}, "get", "a")[0] == "a\n1\n"
+        assert "namespace=" not in ctl(root, "auth", "app", "other", "/other", "--any-prefix")[0]
+
+        # The rotation of a password, as the manual describes it.
+        new = exported(ctl(root, "auth", "app", "shop2", "/shop & $co/")[0])["PYKVD_URL"]
+        assert ctl({}, "--url", new, "get", "/shop & $co/a") == ctl(
+            {}, "--url", whole, "get", "/shop & $co/a"
+        )
+        ctl(root, "auth", "app", "shop2", "/shop & $co/", "--replace", "shop")
+        ctl({}, "--url", new, "get", "/shop & $co/a")
+        ctl({}, "--url", whole, "get", "/shop & $co/a", status=2)
+        ctl({"PYKVD_URL": whole}, "--user", root["ETCDCTL_USER"], "user", "list")
 
 
 def test_auth_init_sets_up_passwords_and_can_be_rerun_after_an_interruption() -> None:
