@@ -62,7 +62,7 @@ class _Repeated(ListType):
 @flag("--keys-only", type=BOOL, default=False, help="With --into: show no values")
 @flag("--dry-run", type=BOOL, default=False, help="With --into: only show what would change")
 @flag("--exact", type=BOOL, default=False, help="Do not raise the revision")
-@flag("--bump-revision", type=UINT, default=0, help="Raise the revision by this amount instead")
+@flag("--bump-revision", type=UINT, default=0, help="Raise the revision by at least this much")
 @flag(
     "--later-auth",
     type=BOOL,
@@ -172,7 +172,9 @@ def restore(
     session.streams.line(f"Restored {describe(done)}, to {directory}")
     if done.bumped_to > done.revision:
         beyond = "" if bump_revision else ", beyond all in the archive"
-        session.streams.line(f"The new cluster begins at revision {done.bumped_to}{beyond}")
+        session.streams.line(
+            f"The new cluster begins at revision {done.bumped_to} or higher{beyond}"
+        )
     hint_at_start(session, member, directory, wal_dir, as_usual=replace or if_missing)
 
 

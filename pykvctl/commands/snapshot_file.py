@@ -61,7 +61,7 @@ def status(session: Session, args: list[str], max_unpacked_bytes: int) -> None:
     "--bump-revision",
     type=UINT,
     default=None,
-    help="Revisions to skip (default 1000000000; 0 for etcd's files)",
+    help="Least revisions to skip (default 1000000000; 0 for etcd's files)",
 )
 @flag("--data-dir", type=DATA_DIR, default="", help="Directory to create (default NAME.etcd)")
 @flag("--from-data-dir", type=DATA_DIR, default="", help="Data directory of a stopped etcd to read")

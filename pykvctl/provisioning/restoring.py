@@ -199,6 +199,7 @@ def _switch(rollout: Rollout, job: Unfinished) -> None:
         if (note := rollout.folder.missed_restore(host)).exists():
             rollout.set_aside(host, note.read_text())
             _delete(note)
+    is_unused = bool(rollout.step(job.first, "is_prepared", job.label))
     rollout.step(job.first, "use_prepared", job.label)
     for group in ([job.first], sorted(hosts.keys() - {job.first})):
         for host in group:
@@ -209,6 +210,9 @@ def _switch(rollout: Rollout, job: Unfinished) -> None:
             else:
                 rollout.start(host)
         rollout.wait_healthy(group)
+        if is_unused and job.first in group:
+            # The cluster has skipped further revisions at its start.
+            job._replace(revision=rollout.members.health().revision).save(rollout.folder)
     _delete(rollout.folder.restoring)
 
 
@@ -293,9 +297,16 @@ def _raise_revision(rollout: Rollout, backup: Backup, host: str, label: str, ser
     new = _revision(rollout, host, label)
     if needed <= max(BUMP_REVISION, new):
         return new
-    words = [*backup.words, f"--bump-revision={old + BUMP_REVISION}"]
-    _prepare(rollout, backup._replace(words=words), host, label, old)
-    return _revision(rollout, host, label)
+
+    def prepare(bump: int) -> int:
+        words = [*backup.words, f"--bump-revision={bump}"]
+        _prepare(rollout, backup._replace(words=words), host, label, old)
+        return _revision(rollout, host, label)
+
+    # The result of a known bump shows how much is missing. A bump by all of `old` would double
+    # revisions that come from the clock.
+    new = prepare(BUMP_REVISION)
+    return new if needed <= new else prepare(old - new + 2 * BUMP_REVISION)
 
 
 def _prepare(rollout: Rollout, backup: Backup, host: str, label: str, revision: int) -> None:
@@ -306,7 +317,8 @@ def _prepare(rollout: Rollout, backup: Backup, host: str, label: str, revision: 
             host,
             "prepare_snapshot",
             label,
-            str(revision + BUMP_REVISION),
+            str(revision),
+            str(BUMP_REVISION),
             extra={"snapshot": Path(backup.snapshot)},
         )
     else:

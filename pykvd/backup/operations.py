@@ -32,7 +32,7 @@ from pykvd.offline.restore import (
     restored_cluster_id,
     usual_bump,
 )
-from pykvd.offline.revision_bump import Bump
+from pykvd.offline.revision_bump import Bump, amount_beyond
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.server.forming.bootstrap import new_cluster
 from pykvd.store.archive import (
@@ -139,10 +139,10 @@ def restore(
     """Restore an archived state into the data directory of one member of a new cluster.
 
     Each member is restored in the same way, with the same revision or time. Unless `exact` is set,
-    the revision is raised above all in the archive, or by `bump_revision`; the history
-    stays. With `later_auth` a moment of which only the keys are known gets the users, roles
-    and leases of a later one. A `timedelta` for `at` is an age. Raises ArchiveError, RestoreError,
-    OSError.
+    the revision is raised above all in the archive, or by `bump_revision`, and further when the
+    cluster starts; the history stays. With `later_auth` a moment of which only the keys are known
+    gets the users, roles and leases of a later one. A `timedelta` for `at` is an age. Raises
+    ArchiveError, RestoreError, OSError.
 
     With `if_missing` it does nothing and returns None if the directory has a store or the archive
     is empty. Call it before each start, but not for a member of a cluster that still runs.
@@ -259,9 +259,14 @@ def _check_not_started(catalog: Catalog, target: Target, store: Environment, rev
     members = parse_members(target.initial_cluster)
     bootstrap = new_cluster(target.name, members, target.initial_cluster_token)
     for timeline in catalog.timelines if len(members) > 1 else ():
-        bump = timeline.oldest.first - revision
-        cluster_id = restored_cluster_id(bootstrap, store, timeline.oldest.first)
-        if timeline.id.cluster_id == cluster_id and bump > 0 and bump % BUMP_REVISION == 0:
+        first = timeline.oldest.first
+        bump = first - revision
+        if bump % BUMP_REVISION:
+            # The cluster skipped further when it started, so work out its members' bump again.
+            earlier = (each.newest.last for each in catalog.timelines if each.newest.last < first)
+            bump = amount_beyond(max(earlier, default=0), revision)
+        cluster_id = restored_cluster_id(bootstrap, store, revision + bump)
+        if timeline.id.cluster_id == cluster_id and revision < revision + bump <= first:
             raise ArchiveError(
                 f"a cluster with these members and this token was restored from revision "
                 f"{revision} and has run (timeline {timeline.id.short}): for a late member of it "

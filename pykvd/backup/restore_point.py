@@ -41,8 +41,8 @@ def no_progress(_done: int, _total: int) -> None:
 class Restored:
     """The result of a restore.
 
-    `revision` and `time_ns` are those of the newest restored change; `bumped_to` is the revision
-    from which the new cluster starts, equal to `revision` with `exact`. `warnings` name objects
+    `revision` and `time_ns` are those of the newest restored change; `bumped_to` is the lowest
+    revision for the new cluster, equal to `revision` with `exact`. `warnings` name objects
     that could not be used, anything that is not as it was at that moment, and revisions of a
     replaced store that will be used again. `time_ns` is 0 if a clock was wrong or there is no
     change; `label_ns` is what the archive says even then.

@@ -39,9 +39,9 @@ def restore_snapshot(
     Args:
         path: a snapshot of pykvd or etcd, which may be compressed.
         target: the member to make.
-        bump_revision: by default the revision rises by `BUMP_REVISION` and the history stays, and
-            a file of etcd keeps its revision. 0 keeps the revision. Any other amount is added, and
-            the history then counts as compacted.
+        bump_revision: by default the revision rises by at least `BUMP_REVISION` and the history
+            stays, and a file of etcd keeps its revision. 0 keeps the revision. With any other
+            amount it rises by at least that, and the history counts as compacted.
         skip_hash_check: accept a copied data file, which has no checksum.
         max_unpacked_bytes: the most bytes to take from a compressed file.
 

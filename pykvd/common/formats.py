@@ -20,7 +20,7 @@ BACKUP_LINK = 1
 BACKUP_MARK = 1
 """The format number in `member/archive-mark`, which is replaced if it has another number."""
 BUMP_REVISION = 1_000_000_000
-"""A restored cluster starts at the restored revision plus a multiple of this."""
+"""A restore raises the revision by a multiple of this, and a forced recovery by at least this."""
 RESTORE_MARKER = b"\0pykvd/restored/"
 """The prefix of the key that a restore puts and deletes; see `store/mvcc/gaps.py`."""
 DAEMON_HOLDINGS = 1

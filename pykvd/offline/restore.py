@@ -20,7 +20,7 @@ from pykvd.offline.application import application_stopped, is_applications
 from pykvd.offline.directory import check_links_in
 from pykvd.offline.replaced import record_replaced
 from pykvd.offline.reporting import Progress, RestoreReport
-from pykvd.offline.revision_bump import Bump, amount_beyond, raise_revision
+from pykvd.offline.revision_bump import Bump, amount_beyond, mark_restored, raise_revision
 from pykvd.offline.snapshot_file import (
     RestoreError,
     SnapshotHash,
@@ -141,7 +141,8 @@ def restore(
 
     `bump_revision` is added to the newest revision: by default `usual_bump`, but 0 for data of
     etcd. Clients of the old cluster may have seen the skipped revisions; this way their watches are
-    cancelled instead of missing events. `mark_compacted` also discards the snapshot's history.
+    cancelled instead of missing events. Unless the amount is 0 or the data are etcd's, the cluster
+    skips further when it starts. `mark_compacted` also discards the snapshot's history.
     `warn` gets a text if nothing was replaced, if revisions of the replaced store will be used
     again, or if the files stay root's; for `how_to_bump` see `make_member`.
 
@@ -153,6 +154,7 @@ def restore(
 
     def fill(store: Path) -> Bump:
         usual = 0
+        is_etcds = True
         if snapshot.is_dir():
             from pykvd.offline.store_import import fill_from_member  # noqa: PLC0415 - slow to import
 
@@ -167,9 +169,10 @@ def restore(
                 # Remove the entry that names the archive timeline from which the saved store was
                 # once restored. The new store comes from a snapshot file, not from that archive.
                 environment.write([], [], {(META_TABLE, PARENT_KEY): None})
-                if bump_revision is None and not is_etcd(snapshot):
+                is_etcds = is_etcd(snapshot)
+                if bump_revision is None and not is_etcds:
                     usual = usual_bump(target, revision_of(environment))
-        return Bump(bump_revision or usual, mark_compacted)
+        return Bump(bump_revision or usual, mark_compacted, is_final=is_etcds)
 
     return make_member(
         target,
@@ -277,6 +280,7 @@ def _make(
                 raise UsageError(f"revision {revision} cannot be bumped by {bump.amount}")
             if bump.amount:
                 raise_revision(environment, revision, bump, report)
+            first = mark_restored(environment, revision + bump.amount, bump)
             number = restored_cluster_id(bootstrap, environment, revision_of(environment))
             trim(environment, report)
         bootstrap = bootstrap._replace(identity=bootstrap.identity._replace(cluster_id=number))
@@ -301,9 +305,7 @@ def _make(
         warning = ""
         log_warning = ""
         if target.replaces:
-            warning = _nothing_replaced(target) or _reuse(
-                target, revision, bump.amount, how_to_bump
-            )
+            warning = _nothing_replaced(target) or _reuse(target, revision, first, how_to_bump)
             # The old data is set aside last, so that a bad backup changes nothing.
             log_warning = _moved_log(target)
             _move_old_data(target, report)
@@ -352,22 +354,25 @@ def _moved_log(target: Target) -> str:
     )
 
 
-def _reuse(target: Target, revision: int, bump: int, how_to_bump: str) -> str:
-    """A warning if the restored store will give out revisions that the replaced one has used."""
+def _reuse(target: Target, revision: int, first: int, how_to_bump: str) -> str:
+    """A warning if a cluster that begins at `first` repeats revisions of the replaced store.
+
+    `revision` is that of the backup.
+    """
     from pykvd.offline.last_revision import last_revision  # noqa: PLC0415 - slow to import
 
     old = last_revision(target.data_dir, target.wal_dir)
-    if old.number > revision + bump and old.has_served:
+    if old.number > first and old.has_served:
         found = f"the replaced store had revisions up to {old.number}"
         if old.unreadable:
             found += ", or later ones"
-    elif old.unreadable and not bump:
+    elif old.unreadable and first == revision:
         found = f"the replaced {old.unreadable} cannot be read, so its revision is unknown"
     else:
         return ""
     enough = amount_beyond(old.number, revision)
     return (
-        f"{found}, and the restored one is at {revision + bump}: fencing tokens may repeat, and "
+        f"{found}, and the restored one is at {first}: fencing tokens may repeat, and "
         f"watches miss changes. Before you start it, restore again with "
         f"{how_to_bump.format(enough)}"
     )

@@ -1,13 +1,15 @@
 """Raises the revision of a restored store, so that it uses no revision of the old cluster again."""
 
+import time
 from typing import NamedTuple
 
 from pykvd.common.formats import BUMP_REVISION
 from pykvd.offline.reporting import RestoreReport
+from pykvd.store.apply.recoveries import Recovery, clock_revision
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.gaps import marker_records
 from pykvd.store.mvcc.integrity.running_crc import Digest
-from pykvd.store.mvcc.tables import COMPACT_KEY, DIGEST_KEY, META_TABLE
+from pykvd.store.mvcc.tables import COMPACT_KEY, DIGEST_KEY, META_TABLE, RESTORED_KEY
 
 
 class Bump(NamedTuple):
@@ -15,6 +17,13 @@ class Bump(NamedTuple):
 
     amount: int = 0
     compacts: bool = False
+    is_final: bool = False
+    """Whether the new cluster begins exactly there, as etcd's would, and not at its clock."""
+
+    @property
+    def is_floor(self) -> bool:
+        """Whether the new cluster skips further revisions when it starts (`recoveries.py`)."""
+        return bool(self.amount) and not self.is_final
 
 
 def amount_beyond(used: int, revision: int) -> int:
@@ -43,3 +52,15 @@ def raise_revision(store: Environment, revision: int, bump: Bump, report: Restor
     digest = Digest.decode(stored) if stored else Digest()
     digest.extend([record_id for record_id, _ in records], [framed for _, framed in records])
     store.write(records, [], {(META_TABLE, DIGEST_KEY): digest.encode()})
+
+
+def mark_restored(store: Environment, bumped: int, bump: Bump) -> int:
+    """Record in a store at the revision `bumped` whether its cluster is to skip further.
+
+    Returns the revision at which that cluster would begin if it started now.
+    """
+    store.write([], [], {(META_TABLE, RESTORED_KEY): b"%d" % bumped if bump.is_floor else None})
+    if not bump.is_floor:
+        return bumped
+    last = Recovery.stored_in(dict(store.table(META_TABLE)))
+    return last.followed_by(bumped, clock_revision(time.time_ns())).revision

@@ -235,7 +235,7 @@ class RunningMember:
         )
         report_opened(storage, config)
         if config.force_new_cluster and not storage.fresh:
-            _force_new_cluster(storage)
+            _force_new_cluster(storage, config)
         return storage, bootstrap.names if bootstrap else {}
 
     def _make_node(self, storage: Storage, tokens: Tokens, names: Mapping[str, str]) -> Node:
@@ -471,10 +471,11 @@ def _member_tls(config: Config, directory: Directory) -> MemberTls:
     return member_tls(config, directory.member.parent)
 
 
-def _force_new_cluster(storage: Storage) -> None:
+def _force_new_cluster(storage: Storage, config: Config) -> None:
     _log.warn("forcing restart member", local_member_id=f"{storage.identity.member_id:x}")
     try:
-        expel_others(storage, random_identity(THIS_MACHINE.rng))
+        identity = random_identity(THIS_MACHINE.rng)
+        expel_others(storage, identity, THIS_MACHINE.time_ns(), holds_level=config.hold_level)
     except RemovedMemberError as error:
         storage.close()
         raise BootstrapError(str(error)) from None

@@ -71,14 +71,14 @@ class Left:
 
         def begin(storage: Storage) -> None:
             storage.wal = Unsynced(storage.wal)
-            expel_others(storage, "f" * 32)
+            expel_others(storage, "f" * 32, 0, holds_level=False)
 
         self._with_storage(begin)
         self.disk.crash()
 
     def expel(self) -> None:
         """Do what the flag asks for."""
-        self._with_storage(lambda storage: expel_others(storage, "f" * 32))
+        self._with_storage(lambda storage: expel_others(storage, "f" * 32, 0, holds_level=False))
         self.disk.crash()
 
     def read(self) -> Storage:
@@ -160,10 +160,10 @@ def test_force_new_cluster_never_serves_if_an_injected_bug_drops_its_commit_inde
     """The rule that the tests above rest on, broken on purpose."""
     expel = force_new_cluster.expel_others
 
-    def forget_mark(storage: Storage, identity: str) -> None:
+    def forget_mark(storage: Storage, *arguments, **options) -> None:
         wal, state = storage.wal, storage.hard_state
         storage.wal = SimpleNamespace(commit=lambda records: wal.commit(records[:-1]))
-        expel(storage, identity)
+        expel(storage, *arguments, **options)
         storage.wal, storage.hard_state = wal, state
 
     monkeypatch.setattr("tests.simulation.simulator.member.expel_others", forget_mark)
@@ -189,6 +189,6 @@ def test_force_new_cluster_is_refused_on_a_member_whose_log_holds_its_own_remova
 
     def expel(storage: Storage) -> None:
         with pytest.raises(RemovedMemberError, match="snapshot restore"):
-            expel_others(storage, "f" * 32)
+            expel_others(storage, "f" * 32, 0, holds_level=False)
 
     assert left._with_storage(expel).hard_state.commit == 3

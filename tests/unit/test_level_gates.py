@@ -31,6 +31,7 @@ from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.pb.writes_pb2 import WriteRequest
 from pykvd.store import membership
 from pykvd.store.announcement import Announcement, holds_back, refusal
+from pykvd.store.apply.cluster_state import Skip, identity_request
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.migration import MIGRATION_FORMAT, MIGRATION_KEY
 from pykvd.store.apply.validate import STORE_REVISION
@@ -355,6 +356,13 @@ async def a_restarted_member_offers_an_identity(level):
                 async with member_at(level, home):
                     pass
     return drawn.called
+
+
+@gate("Applier._recover", outcomes={6: 1, 7: 10**12})
+def the_revision_of_a_forced_cluster(level):
+    with machine_at(level) as machine:
+        machine.apply(Command.PUBLISH, identity_request("2" * 32, replaces=True, skip=Skip(10**12)))
+        return machine.applier.store.revision
 
 
 @gate("FeatureLevel._propose", "FeatureLevel._propose", outcomes={3: False, 4: True})

@@ -69,11 +69,11 @@ class State:
 
     @property
     def stored_index(self) -> int:
-        """The index of the newest stored event, on which all members agree.
+        """The index of the newest stored event or of the last recovery; all members agree on it.
 
         `tree.index` is higher after a v3 command has removed later events, until the next change.
         """
-        return max(self._events.values(), default=FIRST_INDEX)
+        return max(FIRST_INDEX, self.watches.recovered_at, *self._events.values())
 
     def take_orphans(self) -> list[int]:
         """Return the leases of new nodes that came without a lease's key, as in an import."""

@@ -136,6 +136,7 @@ class V2Store:
         response = rpc.RangeResponse.FromString(b"".join(store.range(request).kvs))
         found = [Record(kv.key, kv.value, kv.mod_revision) for kv in response.kvs]
         self._drop_received()
+        self.state.watches.recovered_at = self._applier.recoveries.last.revision
         ended = self.state.load(found)
         self._reached(store.revision)
         self._watcher = Watcher(_Session(self), 0, selector, start=store.revision + 1)

@@ -50,6 +50,8 @@ class V2Watches:
     def __init__(self) -> None:
         self.history: deque[V2Event] = deque(maxlen=CAPACITY)
         self._watchers: dict[str, dict[V2Watcher, None]] = {}
+        #: The index at which a restored or forced cluster began; events up to it may be lost.
+        self.recovered_at = 0
 
     @property
     def count(self) -> int:
@@ -66,8 +68,9 @@ class V2Watches:
         `index` is the store's. Raises V2Error if the history does not go back far enough.
         """
         history = self.history
-        if len(history) == CAPACITY and watcher.since < history[0].index:
-            cause = f"the requested history has been cleared [{history[0].index}/{watcher.since}]"
+        oldest = max(self.recovered_at + 1, history[0].index if len(history) == CAPACITY else 0)
+        if watcher.since < oldest:
+            cause = f"the requested history has been cleared [{oldest}/{watcher.since}]"
             raise V2Error(EVENT_INDEX_CLEARED, cause, index)
         late = (event for event in history if event.index >= watcher.since)
         found = (event for event in late if _concerns(event, watcher))

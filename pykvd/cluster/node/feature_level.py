@@ -30,7 +30,8 @@ class FeatureLevel:
     """Tells peers this member's feature level, and as leader raises the level of the cluster.
 
     A cluster begins at level 1, and its leader raises it to `LOWEST` at once. A higher level waits
-    until every member is connected, supports it, and runs without --hold-level.
+    until every member is connected, supports it, and runs without --hold-level. A restored cluster
+    that has yet to serve waits only for a majority.
     """
 
     def __init__(
@@ -43,6 +44,7 @@ class FeatureLevel:
         self._rng = local.machine.rng
         self._peers = peers
         self._state = applier.cluster
+        self._recoveries = applier.recoveries
         self._driver = driver
         self._wal = wal
         self._loop = asyncio.get_running_loop()
@@ -134,6 +136,17 @@ class FeatureLevel:
             return min(supported, LOWEST)
         return supported
 
+    def _deciding(self, announced: list[Announcement | None]) -> list[Announcement | None]:
+        """Return the announcements of those members that must allow a higher level.
+
+        A restored cluster needs the level before its first write, to skip revisions, and some of
+        its members may start much later. Those are refused if their release is too old.
+        """
+        if not (self._recoveries.is_just_restored and self._local.membership.is_new):
+            return announced
+        present: list[Announcement | None] = [e._replace(started=True) for e in announced if e]
+        return present if 2 * len(present) > len(announced) else announced
+
     def _propose(self, disputed: list[int] | None = None) -> None:
         """As leader, propose the highest level that the members allow, if that is a rise.
 
@@ -142,7 +155,7 @@ class FeatureLevel:
         raft = self._driver.raft
         state = self._state
         announced = [self.announced(each) for each in self._members]
-        level = self._allowed_level(announced)
+        level = self._allowed_level(self._deciding(announced))
         if level <= state.level or self._proposed == (raft.term, level):
             return
         # Wait while a membership change is pending: it may add a member whose level is unknown.

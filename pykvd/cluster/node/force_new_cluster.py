@@ -3,12 +3,16 @@
 It appends the removal of every other member to the log as if a majority had agreed. Everything else
 in the log stays, including entries not known to be committed: the lost members may have
 acknowledged them. The cluster gets a new identity: those members may go on with the old one.
+It also skips revisions, because they may have given out some that this member never saw.
 """
 
 from pykvd.cluster.node.reconfigurer import as_conf_change
+from pykvd.common.levels import Level
+from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.raft import ConfChange, ConfChangeKind, EntryKind, HardState
-from pykvd.store.apply.cluster_state import identity_request
+from pykvd.store.apply.cluster_state import Skip, identity_request
 from pykvd.store.apply.commands import BatchId, Command, encode_batch
+from pykvd.store.apply.recoveries import clock_revision
 from pykvd.store.datadir.storage import Storage
 from pykvd.store.membership import Action, Member, MemberChange
 from pykvd.store.wal import EntryRecord
@@ -23,8 +27,11 @@ class RemovedMemberError(Exception):
     """Raised for --force-new-cluster on a member whose log shows that it was removed."""
 
 
-def expel_others(storage: Storage, identity: str) -> None:
+def expel_others(storage: Storage, identity: str, time_ns: int, *, holds_level: bool) -> None:
     """Remove all other members, if there are any, and give the cluster the new `identity`.
+
+    `time_ns` is the present time. With `holds_level` the cluster keeps its feature level, and may
+    then be unable to skip revisions.
 
     Call it before a node starts on the storage. The ids of the other members can never join again.
     After a power failure only part of the records may be on disk; they take effect only when all
@@ -49,10 +56,13 @@ def expel_others(storage: Storage, identity: str) -> None:
     # Promote the remaining member before removing the others, since it may be a learner.
     changes = [_change(Action.PROMOTE, own), *(_change(Action.REMOVE, each) for each in others)]
     contents = [(EntryKind.CONF_CHANGE, as_conf_change(change).encode()) for change in changes]
-    request = identity_request(identity, replaces=True).SerializeToString()
-    contents.append(
-        (EntryKind.NORMAL, encode_batch(BatchId(0, 0), 0, [(Command.PUBLISH, request)]))
-    )
+    request = identity_request(identity, replaces=True, skip=Skip(clock_revision(time_ns)))
+    commands = [(Command.PUBLISH, request.SerializeToString())]
+    if not holds_level:
+        commands.insert(0, (Command.LEVEL, LevelRequest(level=Level.V0_16).SerializeToString()))
+    contents += [
+        (EntryKind.NORMAL, encode_batch(BatchId(0, 0), time_ns, [each])) for each in commands
+    ]
     entries = [
         EntryRecord(term, index, *content)
         for index, content in enumerate(contents, replay.last_index + 1)

@@ -188,7 +188,9 @@ class Node:
         self.ticker = Ticker(
             local, driver, leadership, timings.loop_steps, self._tick, self._is_idle
         )
-        self.publisher = Publisher(local, writes.proposals, committer, self.feature_level)
+        self.publisher = Publisher(
+            local, self.applier, writes.proposals, committer, self.feature_level
+        )
         self._connect(make_network, inspector)
         self._memory = MemoryWatch(self.failed, config.election_timeout)
 

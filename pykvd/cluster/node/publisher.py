@@ -11,8 +11,10 @@ from pykvd.common.levels import HIGHEST
 from pykvd.common.logs import get_logger
 from pykvd.common.logs.repeats import Repeats
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.store.apply.cluster_state import identity_request, split_identity
+from pykvd.store.apply.applier import Applier
+from pykvd.store.apply.cluster_state import Skip, identity_request, split_identity
 from pykvd.store.apply.commands import Command
+from pykvd.store.apply.recoveries import clock_revision
 from pykvd.store.datadir.committer import Committer
 
 _log = get_logger("node")
@@ -27,11 +29,14 @@ class Publisher:
     def __init__(
         self,
         local: LocalMember,
+        applier: Applier,
         proposals: Proposals,
         committer: Committer,
         feature_level: FeatureLevel,
     ) -> None:
         self._local = local
+        self._store = applier.store
+        self._recoveries = applier.recoveries
         self._proposals = proposals
         self._committer = committer
         self._feature_level = feature_level
@@ -39,15 +44,28 @@ class Publisher:
     async def offer_identity(self) -> None:
         """Propose a random identity for the cluster, which only a new cluster adopts.
 
-        Meanwhile a leader raises the feature level if it can.
+        Meanwhile a leader raises the feature level if it can, and a restored cluster skips the
+        revisions that other clusters may have given out.
         """
-        if self._local.identity and self._local.level >= HIGHEST:
+        is_settled = self._local.identity and self._local.level >= HIGHEST
+        if is_settled and not self._recoveries.is_just_restored:
             return
-        await self._publish(identity_request(random_identity(self._local.machine.rng)))
+        await self._offer()
+        if self._recoveries.is_just_restored:
+            # The first offer may have met the backup's feature level, at which a cluster skips no
+            # revisions. By now the leader has proposed a higher level, if it can.
+            await self._offer()
         if not self._feature_level.started:
             # Get the identity onto disk before the name is published: peers refuse a member that
             # has published its name and lacks the identity.
             await self._committer.flush()
+
+    async def _offer(self) -> None:
+        machine = self._local.machine
+        skip = None
+        if self._recoveries.is_just_restored:
+            skip = Skip(clock_revision(machine.time_ns()), restored=self._store.revision)
+        await self._publish(identity_request(random_identity(machine.rng), skip=skip))
 
     async def replace_identity(self) -> None:
         """Give a lone member's cluster a new identity, to tell it apart from its clone."""

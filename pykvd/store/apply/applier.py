@@ -13,13 +13,14 @@ from functools import partial
 
 from pykvd.common.etcd.errors import Failure
 from pykvd.common.etcd.protowire import LEASE_ID_FIELD, LEASE_TTL_FIELD, varint
+from pykvd.common.formats import BUMP_REVISION
 from pykvd.common.levels import Level
 from pykvd.common.steps import Budget, Work, finish, joined
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.store.apply import txn
 from pykvd.store.apply.auth_commands import AuthCommands
-from pykvd.store.apply.cluster_state import NO_MEMBER, ClusterState
+from pykvd.store.apply.cluster_state import NO_MEMBER, ClusterState, Skip, skip_in
 from pykvd.store.apply.commands import Command, Request
 from pykvd.store.apply.header import HeaderEncoder
 from pykvd.store.apply.hooks import ApplyHooks, NoHooks
@@ -30,6 +31,7 @@ from pykvd.store.apply.picking import Picker
 from pykvd.store.apply.quota_check import QuotaCheck
 from pykvd.store.apply.quotas import Quotas
 from pykvd.store.apply.receipts import LARGE_BYTES, Receipts
+from pykvd.store.apply.recoveries import Recoveries
 from pykvd.store.apply.validate import puts_of
 from pykvd.store.apply.writes import KeyWriter
 from pykvd.store.auth.identity import UNMETERED, Identity
@@ -88,6 +90,7 @@ class Applier:
         self.permissions = permissions = Permissions(self.auth, self.lessor)
         self.auth_commands = AuthCommands(self.auth, self.tokens)
         self.revision_times = RevisionTimes()
+        self.recoveries = Recoveries(store, self._end)
         self.header = header
         self.listeners: list[Callable[[int, Events], None]] = []
         self.hooks: ApplyHooks = NoHooks()
@@ -171,6 +174,7 @@ class Applier:
         self.revision_times.load(backend.table(TIME_TABLE))
         self.membership.load(backend.table)
         self.cluster.load(meta)
+        self.recoveries.load(meta)
         self.migration.load(meta)
         self.quotas.load(meta)
         self.receipts.load(meta)
@@ -539,11 +543,23 @@ class Applier:
     def _publish(self, request: rpc.Member) -> bytes:
         member = self.membership.members.get(request.ID)
         if request.ID == NO_MEMBER:
-            is_new = not any(each.started for each in self.membership.members.values())
-            self.cluster.offer_identity(request, is_new=is_new)
+            self.cluster.offer_identity(request, is_new=self.membership.is_new)
+            if skip := skip_in(request):
+                self._recover(skip)
         elif member is not None:
             self.membership.put(member.published(request.name, request.clientURLs))
         return b""
+
+    def _recover(self, skip: Skip) -> None:
+        # The revisions of a migration must stay those of its source.
+        if self.cluster.level < Level.V0_16 or self.migration.active:
+            return
+        revision = self.store.revision
+        if not skip.restored:
+            self.recoveries.begin(revision + BUMP_REVISION, skip.clock)
+        # Each member of a restored cluster asks for the skip, and only the first request counts.
+        elif skip.restored == revision > self.recoveries.last.revision and self.membership.is_new:
+            self.recoveries.begin(revision, skip.clock)
 
     def change_member(self, change: MemberChange) -> Failure | None:
         """Make a membership change, or return why it cannot be made now."""

@@ -1,7 +1,7 @@
 """The cluster's feature level and identity: replicated state, kept in the store's table `meta`."""
 
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from pykvd.common import formats
 from pykvd.common.formats import NewerFormatError
@@ -16,9 +16,26 @@ from pykvd.store.mvcc.tables import FORMAT_KEY, IDENTITY_KEY, META_TABLE, SNAPSH
 NO_MEMBER: Final = 0
 
 
-def identity_request(identity: str, *, replaces: bool = False) -> rpc.Member:
+class Skip(NamedTuple):
+    """Asks a recovered cluster to skip the revisions that others may have given out."""
+
+    clock: int
+    """The proposer's clock as a revision."""
+    restored: int = 0
+    """The revision of a restored store, which skips only from there; 0 for a forced cluster."""
+
+
+def identity_request(
+    identity: str, *, replaces: bool = False, skip: Skip | None = None
+) -> rpc.Member:
     """Build the PUBLISH command that offers a new cluster an identity, or replaces its identity."""
-    return rpc.Member(ID=NO_MEMBER, name=identity, isLearner=replaces)
+    numbers = map(str, skip or ())
+    return rpc.Member(ID=NO_MEMBER, name=identity, isLearner=replaces, clientURLs=numbers)
+
+
+def skip_in(request: rpc.Member) -> Skip | None:
+    """Return the `skip` that was given to `identity_request`."""
+    return Skip(*map(int, request.clientURLs)) if request.clientURLs else None
 
 
 def split_identity(former: str, fresh: str) -> str:

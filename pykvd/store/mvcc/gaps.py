@@ -10,6 +10,9 @@ history up to S stays, no format changes, and a release that knows no gaps still
 The revisions of the gap count as compacted, with the compact revision R-2: a client that asks for
 one has seen data that are lost. S+1 is among them, because Go's client resumes a watch without
 events at the revision that it has seen last.
+
+A recovered cluster skips revisions in the same way when it starts (`apply/recoveries.py`). Two gaps
+without a write between them count as one.
 """
 
 from typing import NamedTuple
@@ -49,7 +52,15 @@ class Gaps:
 
     def __init__(self, found: list[Gap]) -> None:
         #: The gaps, oldest first.
-        self.all = found
+        self.all: list[Gap] = []
+        for gap in found:
+            self.add(gap)
+
+    def add(self, gap: Gap) -> None:
+        """Add the newest gap, and join it to the one before if that ends where it begins."""
+        if self.all and self.all[-1].restored == gap.before:
+            gap = Gap(self.all.pop().before, gap.after)
+        self.all.append(gap)
 
     def end_of(self, revision: int) -> int:
         """The revision after the gap that `revision` is in; 0 if it is in none."""
@@ -71,11 +82,16 @@ class Gaps:
         return found
 
 
+def marker_key(restored: int) -> bytes:
+    """Return the key of the marker that is deleted at the revision `restored`."""
+    # The revision in its name keeps this marker apart from earlier ones, and sorts them by age.
+    return RESTORE_MARKER + str(restored).zfill(_REVISION_DIGITS).encode()
+
+
 def marker_records(before: int, restored: int) -> list[tuple[int, bytes]]:
     """The two records, with their ids, that raise a store's revision from `before`."""
     put = restored - 1
-    # The revision in its name keeps this marker apart from earlier ones, and sorts them by age.
-    key = RESTORE_MARKER + str(restored).zfill(_REVISION_DIGITS).encode()
+    key = marker_key(restored)
     return [
         (put << MAIN_SHIFT | FRESH, encode_key_value(key, put, put, 1, str(before).encode(), 0)),
         (restored << MAIN_SHIFT | TOMBSTONE, encode_tombstones([key])[0]),

@@ -68,6 +68,12 @@ QUOTA_BORROWED_KEY = b"quota_borrowed/"
 #: Table `meta`, from format 4 on: this name followed by a client writer's id holds the outcome of
 #: that writer's last write (`apply/receipts.py`).
 RECEIPT_KEY = b"receipt/"
+#: Table `meta`: the revision to which the last restore raised the store, in decimal; absent after
+#: an exact restore.
+RESTORED_KEY = b"restored_to"
+#: Table `meta`, from format 7 on: the revision at which the last recovered cluster began, a space,
+#: and its clock then (`apply/recoveries.py`).
+RECOVERY_KEY = b"recovery"
 
 
 class LeaseRow(NamedTuple):

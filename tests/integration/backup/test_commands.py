@@ -53,7 +53,7 @@ def test_backup_restore_to_an_earlier_revision_gives_a_cluster_with_the_old_valu
         server.start()
         restored = Backups(server, tmp_path)
         assert restored("get", "a") == "a\nold\n"
-        assert restored.revision() == revision + 10**9
+        assert restored.revision() > revision + 10**9
 
 
 def test_restoring_a_prefix_into_a_running_cluster_leaves_other_keys_alone(

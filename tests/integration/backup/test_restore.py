@@ -78,7 +78,8 @@ def test_a_restored_cluster_starts_at_a_revision_above_all_archived_revisions(si
     with site.serving("two") as client:
         seen = client.put("key", "later").revision
     assert site.restore("latest").revision == seen
-    assert site.restore("three", three, revision=6).bumped_to == 2 * BUMP_REVISION + 6
+    begun = site.restore("three", three, revision=6).bumped_to
+    assert (begun > seen, begun % BUMP_REVISION) == (True, 6)
     # Had the members of that cluster begun to archive, a late one would get another revision.
     archive = Archive.open(site.place)
     name = archive.catalog().timelines[-1].snapshots[0].name
@@ -86,7 +87,6 @@ def test_a_restored_cluster_starts_at_a_revision_above_all_archived_revisions(si
     history = name.timeline._replace(
         cluster_id=new_cluster("a", members, "etcd-cluster").identity.cluster_id, number=7
     )
-    begun = 2 * BUMP_REVISION + 6
     archive.write(name._replace(timeline=history, first=begun, last=begun), [b""])
     source = archive.catalog().timelines[0].id.short
     with pytest.raises(ArchiveError, match=f"late member of it add --bump-revision {begun - 6}"):

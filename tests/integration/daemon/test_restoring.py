@@ -75,10 +75,9 @@ def restored(crashed, path, command, damaged="nothing"):
         ("snapshot restore IN/2.db --bump-revision=0", "up to 5, .* at 2: .*revision 1000000000$"),
         ("snapshot restore IN/3.db --bump-revision=0", "up to 5, .* at 3"),
         ("snapshot restore IN/5.db --bump-revision=0", "^$"),
-        ("snapshot restore IN/2.db --bump-revision=2 --mark-compacted", "up to 5, .* at 4"),
-        ("snapshot restore IN/2.db --bump-revision=3 --mark-compacted", "^$"),
+        ("snapshot restore IN/2.db --bump-revision=2 --mark-compacted", "^$"),
         ("backup restore IN/archive --revision=2 --exact", "up to 5, .* at 2: .*0, not --exact$"),
-        ("backup restore IN/archive --revision=2 --bump-revision=1", "up to 5, .* at 3: .*0$"),
+        ("backup restore IN/archive --revision=2 --bump-revision=1", "^$"),
         ("backup restore IN/archive --revision=2", "^$"),
     ],
 )

@@ -29,9 +29,9 @@ TABLES = {
     "slow -w table": NAME,
     "doctor": "`pykvctl backup retire.*`",
     "tree": r"\d{90}",
-    f"history {KEY}": r"\b\d{10}\b",
-    f"history {FOLDER} --prefix": r"\b\d{10}\b",
-    "diff 1000000002 0": KEY,
+    f"history {KEY}": r"\b\d{13}\b",
+    f"history {FOLDER} --prefix": r"\b\d{13}\b",
+    "diff 2 0": KEY,
 }
 
 

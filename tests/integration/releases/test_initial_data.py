@@ -29,13 +29,17 @@ def backups():
         yield Backups(home, "http://127.0.0.1:1", hold_level=True)
 
 
-def restore(backups, start, member):
-    target = backup.Target(
+def target_of(member):
+    return backup.Target(
         name=member.name,
         initial_cluster=member.initial_cluster,
         initial_advertise_peer_urls=member.peer_url,
         data_dir=member.data,
     )
+
+
+def restore(backups, start, member):
+    target = target_of(member)
     if start == "later":  # older releases keep the revision of a snapshot
         backup.restore_snapshot(backups.home / start, target, bump_revision=0)
     else:
@@ -75,6 +79,18 @@ def test_members_that_two_releases_restored_from_one_snapshot_form_a_cluster(bac
         cluster.start()
         with pykvd.Client(first.endpoint, timeout=30) as client:
             assert len(client.range("key", prefix=True)) == 7
+
+
+@pytest.mark.parametrize("old", [LAST], indirect=True)
+def test_a_restored_cluster_with_a_member_of_the_last_release_skips_only_the_bump(backups, old):
+    with clustered(["n1", "n2"]) as cluster:
+        cluster["n1"].kind = old
+        for member in cluster:
+            backup.restore_snapshot(backups.home / "later", target_of(member))
+        cluster.start()
+        with pykvd.Client(cluster["n2"].endpoint, timeout=30) as client:
+            revision = client.put("key", "new").revision
+        assert revision == cluster.wait_equal() < 2 * backup.BUMP_REVISION
 
 
 @pytest.mark.parametrize("old", [LAST], indirect=True)

@@ -4,7 +4,6 @@ import asyncio
 import json
 from contextlib import contextmanager
 from dataclasses import replace
-from urllib.request import Request, urlopen
 
 import pytest
 
@@ -21,9 +20,15 @@ from tests.harness.intermediaries import Intermediary, in_front_of
 from tests.integration.pykvctl.runner import run_cli
 
 SAVED = 5
-RESTORED = SAVED + BUMP_REVISION
+#: What the clock of a restored cluster shows here.
+RESTORED = 3_000_000_000_000
 GAP_END = RESTORED - 2
 NOTE = f"a backup of revision {SAVED} was restored as revision {RESTORED}"
+
+
+@pytest.fixture(autouse=True)
+def stopped_clock(monkeypatch):
+    monkeypatch.setattr("pykvd.cluster.node.publisher.clock_revision", lambda _: RESTORED)
 
 
 @contextmanager
@@ -159,21 +164,6 @@ def test_migrate_from_finds_a_compaction_that_lies_before_the_gap(client):
 
     client.compact(3)
     assert asyncio.run(oldest()) == 3
-
-
-def test_v2_watches_get_the_changes_before_and_after_a_restore(tmp_path):
-    def v2(client, method, path):
-        request = Request(f"http://{client.endpoints[0]}/v2/keys/{path}", method=method)
-        with urlopen(request, timeout=60) as response:
-            return json.load(response)["node"]["modifiedIndex"]
-
-    with serving(tmp_path / "old", enable_v2=True) as client:
-        saved = v2(client, "PUT", "k?value=saved")
-        client.maintenance.save_snapshot(tmp_path / "backup.db")
-    restore_snapshot(tmp_path / "backup.db", Target(data_dir=tmp_path / "new"))
-    with serving(tmp_path / "new", enable_v2=True) as client:
-        for index in (saved, v2(client, "PUT", "k?value=new")):
-            assert v2(client, "GET", f"k?wait=true&waitIndex={index}") == index
 
 
 def test_a_marker_that_a_client_has_written_skips_nothing(tmp_path):

@@ -42,8 +42,8 @@ class Clocks:
         self._right[member, time_ns] = right_time(now)
 
     def right(self, member: int, time_ns: int) -> int:
-        """The right time when a member dated something like this; 0 for no member."""
-        return self._right[member, time_ns] if member else 0
+        """The right time when a member dated something like this; 0 for what has no date."""
+        return self._right[member, time_ns] if member or time_ns else 0
 
     def uncorrected(self, member: int, time_ns: int) -> int:
         """The same, but `time_ns` if it is from a wrong clock that no majority could correct."""

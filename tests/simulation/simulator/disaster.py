@@ -4,11 +4,27 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pykvd.store.apply.recoveries import Recovery
+
 if TYPE_CHECKING:
     from tests.simulation.simulator.member import Process
     from tests.simulation.simulator.world import World
 
 RETRY_SECONDS = 0.5
+#: The revisions by which a forced cluster rises here. The checks keep lists by revision, and
+#: clients hit a short gap with their reads, watches and compactions.
+SKIPPED = 20
+
+
+def shorten_gaps(applier) -> None:
+    """Let a forced recovery skip SKIPPED revisions, instead of a billion or more."""
+    recoveries, begin = applier.recoveries, applier.recoveries.begin
+
+    def begin_nearby(_floor, _clock):
+        recoveries.last = Recovery()
+        begin(applier.store.revision + SKIPPED, 0)
+
+    recoveries.begin = begin_nearby
 
 
 def lose_all_but(left: Process) -> None:

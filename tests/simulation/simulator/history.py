@@ -26,6 +26,7 @@ from bisect import bisect_left
 from typing import TYPE_CHECKING, Any
 
 from pykvd.common.etcd.errors import Failure
+from pykvd.common.formats import RESTORE_MARKER
 from pykvd.pb import rpc_pb2 as rpc
 from tests.simulation.simulator.model import Model
 from tests.simulation.simulator.operation import WRITES, Method, Operation, Outcome
@@ -63,8 +64,9 @@ class HistoryCheck:
 
     def run(self) -> None:
         """All of it."""
-        for revision in range(2, self._truth.revision + 1):
-            self._explain(revision)
+        for revision, changes in self._truth.changes.items():
+            if not changes[0].key.startswith(RESTORE_MARKER):
+                self._explain(revision)
         for operation in self._history:
             if operation.outcome is Outcome.ANSWERED:
                 self._check_answer(operation)
@@ -184,7 +186,8 @@ class HistoryCheck:
         wanted = _revisions(operation)
         if operation.error == Failure.COMPACTED.text:
             until = operation.pinned or operation.returned
-            if not wanted or min(wanted) >= self._truth.compacted_at(until):
+            is_compacted = wanted and min(wanted) < self._truth.compacted_at(until)
+            if not (is_compacted or any(map(self._truth.gaps.end_of, wanted))):
                 raise Violation(f"{operation} was refused, but is not compacted")
         if operation.error == Failure.FUTURE_REVISION.text:
             known = not is_serializable(operation) and self._floors.before(operation.invoked)

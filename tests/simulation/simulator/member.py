@@ -20,6 +20,7 @@ from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.wal import WalError
 from tests.simulation.simulator.call import InjectedError
 from tests.simulation.simulator.corruption import Damage
+from tests.simulation.simulator.disaster import shorten_gaps
 from tests.simulation.simulator.disk import Disk, SimulatedWalWriter, Unsynced
 from tests.simulation.simulator.links import Links
 from tests.simulation.simulator.loop import ProcessLoop
@@ -219,17 +220,25 @@ class Process:
                 self.world.rot.refused(self, error)
                 return
             storage.wal = Unsynced(storage.wal)
-            expel_others(storage, random_identity(self.world.rng))
+            self._force(storage)
 
         loop.run(boot)
         loop.kill()
         self.disk.crash()
 
+    def _force(self, storage) -> None:
+        identity = random_identity(self.world.rng)
+        holds = self.release is not Release.NEW
+        time_ns = self.time_of_day()
+        self.world.clocks.dated(0, time_ns, self.world.scheduler.now)
+        self.world.clocks.without_majority.add((0, time_ns))
+        expel_others(storage, identity, time_ns, holds_level=holds)
+
     def _boot(self) -> None:
         try:
             storage = self.disk.open(self.loop)
             if self.forced:
-                expel_others(storage, random_identity(self.world.rng))
+                self._force(storage)
         except WalError:
             if not self.disk.failed:
                 raise
@@ -249,6 +258,7 @@ class Process:
         self.peers = SimulatedPeers(self)
         config = self.config._replace(hold_level=self.release.holds)
         self.node = _make_node(self, config, storage)
+        shorten_gaps(self.node.applier)
         self.offered = Offered(self)
         self.autopilot = make_autopilot(self.node, self.host.config, None)
         if seconds := self.world.plan.compare_seconds:

@@ -242,7 +242,8 @@ class Machine:
         storage = disk.open(loop)
         disk.member_id = storage.identity.member_id
         if config.force_new_cluster:
-            expel_others(storage, random_identity(rng))
+            now = self._clocks().time_ns()
+            expel_others(storage, random_identity(rng), now, holds_level=config.hold_level)
             self.checks.forced(disk)
         inspector = SiteInspector(self)
         node = inspector.node = Node(

@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import TYPE_CHECKING, NamedTuple
 
+from pykvd.store.mvcc.gaps import Gap, Gaps, marker_key
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, parse
 from tests.harness.ranges import in_range
 from tests.simulation.simulator.raft_checks import Violation
@@ -49,13 +50,20 @@ class Truth:
         self._states: dict[int, State] = {}
         self.lease_ends: dict[int, LeaseEnd] = {}
         self._newest = (0, frozenset[int]())
+        #: The revisions that forced recoveries have skipped.
+        self.gaps = Gaps([])
 
     def applied(self, member: int, revision: int, events: list[KeyEvent]) -> None:
         """A member made a revision."""
         records = tuple((event.record_id, event.framed) for event in events)
         known = self._records.get(revision)
         if known is None:
-            if revision != self.revision + 1:
+            marker = next(iter(events))
+            if marker.key == marker_key(revision + 1):
+                self.gaps.add(Gap(int(parse(marker.framed).value), revision - 1))
+                if parse(marker.framed).value != b"%d" % self.revision:
+                    raise Violation(f"m{member} skips from another revision than {self.revision}")
+            elif revision != self.revision + 1:
                 raise Violation(f"m{member} makes revision {revision} after {self.revision}")
             self.revision = revision
             self._records[revision] = records

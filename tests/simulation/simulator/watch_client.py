@@ -318,7 +318,9 @@ class WatchClient:
                 self.login.log_in()
             self._world.scheduler.after(self._rng.uniform(0.1, 0.5), self._reconnect)
             return
-        if not self.next < compacted <= self._world.checks.truth.compacted:
+        truth = self._world.checks.truth
+        gap_ends = map(truth.gaps.end_of, (self.next, truth.compacted, truth.compacted + 1))
+        if not self.next < compacted <= max(truth.compacted, *gap_ends):
             self._fail(f"compacted at {compacted}, wanted from {self.next}")
         self._world.count("watch compacted")
         self.compactions += 1

@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 import pykvd
+import pykvd.backup
 from pykvctl.provisioning.restoring import Backup, restore
 from tests.integration.pykvctl.runner import run_cli
 from tests.unit.pykvctl.provisioning.local_site import ARCHIVE, MARKS, REVISION, site  # noqa: F401
@@ -26,3 +27,16 @@ def test_a_second_restore_of_a_stopped_cluster_reuses_no_old_revision(site, sour
     restore(site.rollout(), archive if source == "archive" else Backup("", str(file), []), str)
     with pykvd.serve(data_dir=site.data, port=None) as server:
         assert server.client().put("k", "v").revision > REVISION + 1000
+
+
+def test_restores_of_a_cluster_with_a_high_revision_do_not_add_that_revision_again(site):  # noqa: F811
+    file, high = site.root / "saved.db", 10**15
+    with pykvd.serve() as server:
+        file.write_bytes(b"".join(server.client().maintenance.snapshot()))
+    pykvd.backup.restore_snapshot(file, pykvd.backup.Target(data_dir=site.data), bump_revision=high)
+    with pykvd.serve(data_dir=site.data, port=None) as server:
+        file.write_bytes(b"".join(server.client().maintenance.snapshot()))
+    site.hosts["a"].service, site.health = "dead", lambda: Model.health(site)
+    restore(site.rollout(), Backup("", str(file), []), str)
+    with pykvd.serve(data_dir=site.data, port=None) as server:
+        assert high + 10**9 < server.client().put("k", "v").revision < high + 2 * 10**9

@@ -1,0 +1,95 @@
+"""Lets a recovered cluster begin above all revisions that an earlier cluster has given out.
+
+A cluster is *recovered* if it was restored from a backup, or forced from one survivor. Its data
+cannot show how far the lost cluster got, or another recovery from the same data. So the entry that
+gives it its identity carries the proposer's clock as a revision, and the store skips to there. The
+clock counts faster than any cluster writes.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from pykvd.common.formats import BUMP_REVISION
+from pykvd.store.mvcc.gaps import SMALLEST_BUMP, Gap, marker_key
+from pykvd.store.mvcc.store import Store
+from pykvd.store.mvcc.tables import META_TABLE, RECOVERY_KEY, RESTORED_KEY
+
+#: 2026-01-01 in nanoseconds since the Unix epoch.
+_EPOCH_NS = 1_767_225_600 * 10**9
+#: At this rate revisions stay below 10**14 until 2057, so that even Lua prints them exactly.
+_NS_PER_REVISION = 10_000
+
+
+def clock_revision(time_ns: int) -> int:
+    """Return a wall-clock time as a revision: in units of 10 microseconds since 2026."""
+    return max(0, time_ns - _EPOCH_NS) // _NS_PER_REVISION
+
+
+class Recovery(NamedTuple):
+    """The revision at which a recovered cluster began, and the `clock_revision` of that moment."""
+
+    revision: int = 0
+    clock: int = 0
+
+    @classmethod
+    def stored_in(cls, meta: Mapping[bytes, bytes]) -> "Recovery":
+        """Read a store's last recovery from its table `meta`; all zeros if it has had none."""
+        return cls(*map(int, meta.get(RECOVERY_KEY, b"").split()))
+
+    def followed_by(self, floor: int, clock: int) -> "Recovery":
+        """Return the next recovery of the same data, which begins at `floor` or higher.
+
+        That is usually at the clock. But for some hours after a recovery the floor of the next is
+        ahead of the clock, and two attempts would both begin there. So the floor advances too, at
+        half the clock's rate, until the clock has overtaken it.
+        """
+        clock = max(clock, self.clock)
+        if self.revision:
+            floor = max(floor, self.revision + BUMP_REVISION + (clock - self.clock) // 2)
+        return Recovery(max(floor, clock), clock)
+
+
+class Recoveries:
+    """Applies recoveries to a store. `end_write` ends a write, and tells the watchers of it."""
+
+    def __init__(self, store: Store, end_write: Callable[[], None]) -> None:
+        self._store = store
+        self._end_write = end_write
+        self.last = Recovery()
+        self._bumped_to = 0
+
+    def load(self, meta: Mapping[bytes, bytes]) -> None:
+        """Load the last recovery from the store's table `meta`."""
+        self.last = Recovery.stored_in(meta)
+        self._bumped_to = int(meta.get(RESTORED_KEY, b"0"))
+
+    @property
+    def is_just_restored(self) -> bool:
+        """Whether the store is still at the revision to which a restore has raised it.
+
+        This is no replicated state: the members may have been restored by different releases.
+        """
+        return self._bumped_to == self._store.revision
+
+    def begin(self, floor: int, clock: int) -> None:
+        """Skip to a recovered cluster's first revision, by a marker's two records (`gaps.py`)."""
+        store = self._store
+        before = store.revision
+        self.last = self.last.followed_by(floor, clock)
+        if self.last.revision < before + SMALLEST_BUMP:
+            self.last = self.last._replace(revision=before)
+        else:
+            self._skip_to(self.last.revision)
+        store.backend.set(META_TABLE, RECOVERY_KEY, b"%d %d" % self.last)
+
+    def _skip_to(self, revision: int) -> None:
+        store = self._store
+        gap = Gap(store.revision, revision - 2)
+        store.gaps.add(gap)
+        store.revision = gap.after
+        store.begin()
+        store.put(marker_key(revision), b"%d" % gap.before, 0)
+        self._end_write()
+        store.begin()
+        store.delete(marker_key(revision))
+        self._end_write()
