@@ -38,11 +38,14 @@ def lock(session: Session, args: list[str], ttl: int) -> None:
         )
     client = session.client
     from pykvctl.tasks.locking import hold  # noqa: PLC0415  # slow to import
+    from pykvd.client.locks.mutex import holder_value  # noqa: PLC0415  # slow to import
 
     def use(held: "Held") -> None:
         if len(args) > 1:
             _run(session, args[1:], held)
             return
+        # Print what etcdctl prints, whose lock has no value: scripts take the output for the key.
+        held.found.kvs[0].ClearField("value")
         session.printer.get(held.found)
         held.wait_lost()
         raise CommandError(EXPIRED)
@@ -56,7 +59,7 @@ def lock(session: Session, args: list[str], ttl: int) -> None:
         client,
         os.fsencode(args[0]),
         ttl if ttl > 0 else SESSION_TTL_S,
-        b"",
+        holder_value(),
         use,
         lost=EXPIRED,
         tell=session.tell_people,

@@ -1,6 +1,6 @@
 """Holding a lock or the leadership of an election, by the recipes of `pykvd.client`.
 
-A lock is an election with an empty value. Calls wait for a server without a deadline.
+A lock is an election whose value names the process. Calls wait for a server without a deadline.
 """
 
 import threading

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from pykvd.client.txn import Condition
 
 
-def _holder() -> bytes:
+def holder_value() -> bytes:
     """The value of a lock's key: host and process for operators, and a token for this attempt."""
     return b"%b pid %d %b" % (os.fsencode(socket.gethostname()), os.getpid(), new_token())
 
@@ -133,7 +133,7 @@ class Mutex(Generic[L]):
         # a lease, or they would get the same key.
         apart = new_token() + b"/" if shared and self.line.n > 1 else b""
         key = b"%b%b%x" % (self.line.prefix, apart, lease_id)
-        return ContenderKey(self._engine, self._name, key, _holder(), lease_id, shared=shared)
+        return ContenderKey(self._engine, self._name, key, holder_value(), lease_id, shared=shared)
 
     def _enter_with_lease(self, deadline: float | None) -> Plan[tuple[ContenderKey, bool] | None]:
         """Create lease and key in one write; None if that is not possible.

@@ -120,6 +120,10 @@ def without_leases(outcome: Outcome) -> Outcome:
 def check(step: Step, actual: Outcome) -> None:
     """Compare with what was recorded."""
     expected = without_leases(recorded(step.outcome, step.command))
+    if step.command.endswith("-- etcdctl get --prefix mylock"):
+        # The key of pykvctl's lock names its holder, where etcdctl's is empty.
+        assert re.fullmatch(r".+ pid \d+ [0-9a-f]{16}", actual.stdout[1])
+        actual.stdout[1] = ""
     assert without_leases(replayed(actual, step.command)) == expected
 
 
