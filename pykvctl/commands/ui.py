@@ -35,7 +35,7 @@ async def _serve(session: Session, port: int, *, browse: bool) -> None:
     client = session.anonymous_client
     transports = client.transports()
     console = LocalConsole(
-        transports, lambda token: Examination(client, session.flags, token).collect()
+        transports, lambda token: Examination(client, session.flags, token).collect_for_token()
     )
     try:
         try:

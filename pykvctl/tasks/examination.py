@@ -24,6 +24,7 @@ from pykvd.common.etcd.methods import (
     AUTHENTICATE,
     MEMBER_LIST,
     OVERVIEW_TOP,
+    QUOTA_LIST,
     RANGE,
     STATUS,
     Method,
@@ -38,6 +39,7 @@ from pykvd.doctor.samples import Samples
 from pykvd.doctor.windows import WINDOW_S, Window, windows_of
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.quota_pb2 import QuotaListRequest
 
 PARALLEL = 16
 #: Seconds between the two scrapes of a server that keeps no history of its metrics.
@@ -103,6 +105,16 @@ class Examination:
             window_s=self._window_s,
             proxies=proxies,
         )
+
+    def collect_for_token(self) -> Facts:
+        """As `collect`, for a verdict that names only prefixes which the token's user may read."""
+        facts = self.collect()
+        readable: set[bytes] = set()
+        if any(each.metrics.each("pykvd_prefix_quota_enforced") for each in facts.members):
+            with suppress(RequestError):
+                listed = self._ask(parse_endpoint(facts.urls[0]), QUOTA_LIST, QuotaListRequest())
+                readable = {each.prefix for each in listed.quotas if not each.use_hidden}
+        return replace(facts, may_read=readable.__contains__)
 
     def _ask(
         self, endpoint: Endpoint, method: Method[Req, Resp], request: Req, takes_s: float = 0.0

@@ -1,7 +1,7 @@
 """What the doctor has collected about a cluster and its members. Any part may be missing."""
 
 import re
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from pykvd.doctor.listeners import Listeners
@@ -193,7 +193,8 @@ class Facts:
     `asked` has the given endpoints that responded. `silent` has those that did not and belong to no
     known member. Both are named by their endpoint. `proxies` has the given endpoints that are gRPC
     proxies, which appear in no other field. `usage` has one second of `Overview.Top` by "client"
-    and by "user", if that was sampled.
+    and by "user", if that was sampled. `may_read` says whether the verdict's reader may read all
+    keys with a prefix; findings name no other prefix.
     """
 
     members: Sequence[MemberFacts]
@@ -207,6 +208,7 @@ class Facts:
     usage: Mapping[str, Sequence[pb.Usage]] = field(default_factory=dict)
     window_s: float = WINDOW_S
     proxies: Sequence[MemberFacts] = ()
+    may_read: Callable[[bytes], bool] = lambda _prefix: True
 
     @property
     def answering(self) -> list[MemberFacts]:

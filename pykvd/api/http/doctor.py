@@ -6,6 +6,8 @@ import asyncio
 import json
 import time
 from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.api.http.health import health_report
@@ -14,6 +16,7 @@ from pykvd.api.v3.load import TOP
 from pykvd.api.v3.overview import EXAMINE, MEMBER_TIMEOUT_S, STATUS
 from pykvd.common import clocks
 from pykvd.common.etcd.errors import Code, RpcError
+from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.common.sockets.dialling import accepts_connections
 from pykvd.common.status import NO_ANSWER
 from pykvd.config.urls import parse_urls
@@ -130,7 +133,8 @@ class Doctor:
     async def answer(self, exchange: Exchange) -> Response:
         """Serve `/doctor`, the cluster's diagnosis; anonymous callers get one from public data.
 
-        That data is what `/health`, `/metrics` and `/doctor/listeners` show.
+        That data is what `/health`, `/metrics` and `/doctor/listeners` show. The verdict names only
+        prefixes that the caller may read.
         """
         if exchange.head.method != "GET":
             return method_not_allowed("GET")
@@ -138,7 +142,18 @@ class Doctor:
             facts = await self._all(is_root=self._passes(exchange, self._access.require_admin))
         else:
             facts = await self._public()
-        return _json(judge(facts).value())
+        return _json(judge(replace(facts, may_read=partial(self._may_read, exchange))).value())
+
+    def _may_read(self, exchange: Exchange, prefix: bytes) -> bool:
+        token = exchange.head.headers.get("authorization")
+        if token is None or not self._applier.auth.enabled:
+            return not self._applier.auth.enabled
+        try:
+            caller = self._access.require_user(_Caller({"token": token}, exchange.peer), "doctor")
+            grants = self._applier.auth.grants_of(caller)
+        except RpcError:
+            return False
+        return grants.read.covers(prefix or b"\0", prefix_end(prefix))
 
     def _passes(self, exchange: Exchange, require: Callable[[_Caller, str], object]) -> bool:
         token = exchange.head.headers.get("authorization")

@@ -1,5 +1,6 @@
 """Checks of the stored data: whether there is room, it is intact, and it can be restored."""
 
+import re
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import product
@@ -7,6 +8,7 @@ from math import inf
 
 from pykvd.common.etcd.quota import FULL, ROOM, writable_size
 from pykvd.common.gotext.numbers import human_bytes
+from pykvd.common.gotext.quoting import unquote
 from pykvd.doctor.checks.machines import CLOCK_S
 from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import DAY_S, Finding, Severity, lately, names, span
@@ -195,16 +197,29 @@ def prefixes(facts: Facts) -> Iterator[Finding]:
         if count
     }
     advice = "delete keys there, or raise the limit with `pykvctl quota set`"
+    hidden = set()
     for prefix, each in quotas.items():
         shares = {u: each[f"used_{u}"] / (each[f"max_{u}"] or inf) for u in ("bytes", "keys")}
         unit = max(shares, key=shares.__getitem__)
         state = refused.get(prefix)
         if shares[unit] >= FILLING:
             state = "is full" if shares[unit] >= FULL else "is nearly full"
-        if state and each["enforced"]:
+        if not (state and each["enforced"]):
+            continue
+        if facts.may_read(_prefix_of(prefix)):
             show = human_bytes if unit == "bytes" else str
             use = f"{unit} {show(int(each[f'used_{unit}']))} of {show(int(each[f'max_{unit}']))}"
             yield Finding(Severity.WARNING, f'the quota of "{prefix}" {state}: {use}', advice)
+        else:
+            hidden.add(state)
+    for state in sorted(hidden):
+        advice = "as root, `pykvctl quota list` names it"
+        yield Finding(Severity.WARNING, f"the quota of a prefix {state}", advice)
+
+
+def _prefix_of(label: str) -> bytes:
+    """Decode a metric's label: a prefix in Go's quoting, escaped again for Prometheus."""
+    return unquote(re.sub(r"\\(.)", r"\1", label).encode())
 
 
 def compaction(facts: Facts) -> Iterator[Finding]:
