@@ -15,7 +15,8 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from pykvd.api.console import ROOT, console_routes
+from pykvd.api.console.address import ROOT
+from pykvd.api.console.files import console_routes
 from pykvd.api.gateway import Gateway
 from pykvd.api.gateway.errors import error_response
 from pykvd.api.gateway.routes import ROUTES, find_method

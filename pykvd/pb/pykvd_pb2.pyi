@@ -33,12 +33,14 @@ class TimesRequest(_message.Message):
     def __init__(self, revisions: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class TimesResponse(_message.Message):
-    __slots__ = ("header", "times_ns")
+    __slots__ = ("header", "times_ns", "now_ns")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     TIMES_NS_FIELD_NUMBER: _ClassVar[int]
+    NOW_NS_FIELD_NUMBER: _ClassVar[int]
     header: _rpc_pb2.ResponseHeader
     times_ns: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., times_ns: _Optional[_Iterable[int]] = ...) -> None: ...
+    now_ns: int
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., times_ns: _Optional[_Iterable[int]] = ..., now_ns: _Optional[int] = ...) -> None: ...
 
 class HistoryRequest(_message.Message):
     __slots__ = ("key", "before_revision", "limit")
@@ -161,7 +163,7 @@ class MembersResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ...) -> None: ...
 
 class MemberStatus(_message.Message):
-    __slots__ = ("member", "status", "version", "error", "build", "level", "highest_level", "holds_level", "log_stalled")
+    __slots__ = ("member", "status", "version", "error", "build", "level", "highest_level", "holds_level", "log_stalled", "console_url")
     MEMBER_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -171,6 +173,7 @@ class MemberStatus(_message.Message):
     HIGHEST_LEVEL_FIELD_NUMBER: _ClassVar[int]
     HOLDS_LEVEL_FIELD_NUMBER: _ClassVar[int]
     LOG_STALLED_FIELD_NUMBER: _ClassVar[int]
+    CONSOLE_URL_FIELD_NUMBER: _ClassVar[int]
     member: _rpc_pb2.Member
     status: _rpc_pb2.StatusResponse
     version: str
@@ -180,7 +183,8 @@ class MemberStatus(_message.Message):
     highest_level: int
     holds_level: bool
     log_stalled: bool
-    def __init__(self, member: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., status: _Optional[_Union[_rpc_pb2.StatusResponse, _Mapping]] = ..., version: _Optional[str] = ..., error: _Optional[str] = ..., build: _Optional[str] = ..., level: _Optional[int] = ..., highest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ..., log_stalled: _Optional[bool] = ...) -> None: ...
+    console_url: str
+    def __init__(self, member: _Optional[_Union[_rpc_pb2.Member, _Mapping]] = ..., status: _Optional[_Union[_rpc_pb2.StatusResponse, _Mapping]] = ..., version: _Optional[str] = ..., error: _Optional[str] = ..., build: _Optional[str] = ..., level: _Optional[int] = ..., highest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ..., log_stalled: _Optional[bool] = ..., console_url: _Optional[str] = ...) -> None: ...
 
 class RecentRequest(_message.Message):
     __slots__ = ()

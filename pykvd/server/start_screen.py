@@ -8,7 +8,7 @@ import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pykvd.api.console import ROOT, missing_flags
+from pykvd.api.console.address import ROOT, missing_flags
 from pykvd.common.logs import printable
 from pykvd.common.logs.terminal import show
 from pykvd.common.sockets.hostport import join_host_port

@@ -6,16 +6,13 @@ import gzip
 from functools import cache, partial
 from hashlib import sha256
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from pykvd.api.console.address import ROOT
 from pykvd.net.http import Exchange, Handler, Response
 from pykvd.net.http.hosts import host_of, is_loopback
 from pykvd.net.http.message import Headers, method_not_allowed, not_found, takes_gzip, text_response
 
-if TYPE_CHECKING:
-    from pykvd.config import Config
-
-ROOT: Final = "/ui/"
 _FILES: Final = Path(__file__).parent / "static"
 _TYPES: Final = {
     ".css": "text/css; charset=utf-8",
@@ -56,17 +53,6 @@ class _StaticFile(NamedTuple):
     tag: str
     body: bytes
     zipped: bytes
-
-
-def missing_flags(config: Config) -> list[str]:
-    """The flags that a server lacks for serving the console."""
-    urls = config.listen_client_http_urls or config.listen_client_urls
-    local = any(is_loopback(url.host) for url in urls if not url.is_unix)
-    needed = {
-        "--enable-ui": local if config.enable_ui is None else config.enable_ui,
-        "--enable-grpc-gateway": config.enable_grpc_gateway,
-    }
-    return [flag for flag, given in needed.items() if not given]
 
 
 def console_routes(*, local: bool) -> dict[str, Handler]:
@@ -116,6 +102,10 @@ def all_files() -> dict[str, _StaticFile]:
 
 def _load(path: Path) -> _StaticFile:
     body = path.read_bytes()
+    if path.suffix == ".html":
+        # A browser would otherwise find the modules one level of imports at a time.
+        links = (f'<link rel="modulepreload" href="{each.name}">' for each in _FILES.glob("*.js"))
+        body = body.replace(b"<!-- modules -->", "".join(sorted(links)).encode())
     tag = f'"{sha256(body).hexdigest()[:16]}"'
     headers = (("Content-Type", _TYPES[path.suffix]), ("ETag", tag), *_HEADERS)
     return _StaticFile(headers, tag, body, gzip.compress(body, mtime=0))

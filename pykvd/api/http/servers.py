@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from pykvd.api.console import ROOT, console_routes, disabled_routes, missing_flags
+from pykvd.api.console.address import ROOT, missing_flags
+from pykvd.api.console.files import console_routes, disabled_routes
 from pykvd.api.gateway import Gateway
 from pykvd.api.gateway.errors import refusal
 from pykvd.api.http import about

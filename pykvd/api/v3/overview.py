@@ -40,7 +40,8 @@ TRANSFER_TIMEOUT_S: Final = 15.0
 class OverviewService:
     """The gRPC Overview service: the members' status, statistics and logs; leader transfer.
 
-    `status` describes this member as Maintenance.Status does.
+    `status` describes this member as Maintenance.Status does. `console_url` says where it serves
+    the console, if it does.
     """
 
     def __init__(
@@ -54,6 +55,7 @@ class OverviewService:
         statistics_history: StatisticsHistory,
         leader: LeaderParts,
         status: Callable[[], bytes],
+        console_url: Callable[[], str],
     ) -> None:
         self._local = local
         self._applier = applier
@@ -63,6 +65,7 @@ class OverviewService:
         self._statistics_history = statistics_history
         self._leader = leader
         self._status = status
+        self._console_url = console_url
         self._tasks = CallTasks()
         peers.serve(STATUS, self._serve_status)
         peers.serve(EVENT_LOG, self._serve_event_log)
@@ -86,6 +89,7 @@ class OverviewService:
             highest_level=HIGHEST,
             holds_level=self._local.config.hold_level,
             log_stalled=self._leader.leadership.disks.log.is_stalled,
+            console_url=self._console_url(),
         ).SerializeToString()
 
     def members(self, call: Call, _payload: bytes) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from pykvd.api.v3.access import Access
@@ -39,7 +39,7 @@ from pykvd.net.transport.budget import MemoryBudget
 from pykvd.store.mvcc.backend.spool import Spool, client_spool
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from pathlib import Path
 
     from pykvd.api.v3.health import HealthService
@@ -103,7 +103,7 @@ def make_services(
         applier, proposals, reads, access, passwords, audit=node.audit, machine=local.machine
     )
     cluster = make_cluster(node, access)
-    overview = make_overview(node, access, maintenance)
+    overview = make_overview(node, access, maintenance, partial(_console_url, config))
     timeline = TimelineService(applier, reads, local.machine, access)
     tree = TreeService(applier, reads, access)
     load = LoadService(local.member_id, applier, peers, timings, access, watch)
@@ -189,7 +189,12 @@ def make_cluster(node: Node, access: Access) -> ClusterService:
     )
 
 
-def make_overview(node: Node, access: Access, maintenance: MaintenanceService) -> OverviewService:
+def make_overview(
+    node: Node,
+    access: Access,
+    maintenance: MaintenanceService,
+    console_url: Callable[[], str] = str,
+) -> OverviewService:
     """The Overview service of `node`."""
     return OverviewService(
         node.local,
@@ -200,7 +205,15 @@ def make_overview(node: Node, access: Access, maintenance: MaintenanceService) -
         statistics_history=node.statistics_history,
         leader=node.leader,
         status=maintenance.describe,
+        console_url=console_url,
     )
+
+
+def _console_url(config: Config) -> str:
+    # This imports the HTTP server, without which a member starts sooner.
+    from pykvd.api.console.address import console_url  # noqa: PLC0415
+
+    return console_url(config)
 
 
 def _add_health(

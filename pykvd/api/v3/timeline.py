@@ -97,10 +97,10 @@ class TimelineService:
     async def _respond_with_times(
         self, call: Call, caller: Caller, revisions: list[int], newest: int
     ) -> None:
-        # An empty request only asks whether the server has this service.
+        # An empty request only asks for the clock, or whether the server has this service.
         if revisions:
             caller = self._access.permit(call, "times", self._access.permissions.check_any_read)
-        times = pb.TimesResponse()
+        times = pb.TimesResponse(now_ns=self._time_ns())
         await self._read_scheduler.run(
             self._times(revisions, newest),
             times.times_ns.extend,

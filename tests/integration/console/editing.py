@@ -1,6 +1,6 @@
-"""The steps of the console's editor, for tests that go through it."""
+"""The steps of the console's dialogs, for tests that go through them."""
 
-from tests.integration.console.browser import press
+from tests.integration.console.browser import press, reload
 
 
 def review_edit(tab, key, text):
@@ -19,3 +19,31 @@ def save(dialog):
     """Press Save, and wait until that has succeeded."""
     press(dialog, "Save")
     dialog.wait_for(state="detached")
+
+
+def below(client, prefix):
+    """The values of a folder by their names in it."""
+    return {each.key[len(prefix) :]: each.value for each in client.scan(prefix, prefix=True)}
+
+
+def review(tab, address, action, given):
+    """Open the dialog of an action, give it a name or files, and ask for the plan."""
+    page = tab.open(address)
+    reload(page)
+    press(page, f"{action} …")
+    dialog = page.get_by_role("dialog")
+    if isinstance(given, str):
+        dialog.get_by_role("textbox").fill(given)
+    else:
+        dialog.locator("[type=file]").set_input_files(given)
+    press(dialog, "Review")
+    return dialog
+
+
+def finish(dialog, name):
+    press(dialog, name)
+    dialog.wait_for(state="detached")
+
+
+def file(name, content):
+    return {"name": name, "mimeType": "application/octet-stream", "buffer": content}

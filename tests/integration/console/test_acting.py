@@ -1,9 +1,13 @@
 """Dialogs wait visibly, act once, show all that they change, and report what has happened."""
 
+import re
+import time
+
 import pytest
 
 from tests.harness.freezing import frozen
-from tests.integration.console.browser import focused, press
+from tests.harness.listener import listening
+from tests.integration.console.browser import console, focused, press
 from tests.integration.console.editing import review_edit, save
 
 WARNS_OF_LEAVING = "!dispatchEvent(new Event('beforeunload', { cancelable: true }))"
@@ -18,7 +22,10 @@ PRESS_AGAIN = """() => new MutationObserver((_, observer) => {
 SLOW_FILE = """() => {
   const write = () => window.release || new Promise((resolve) => (window.release = resolve));
   const file = { write, close: () => (window.fate = "saved"), abort: () => (window.fate = "gone") };
-  window.showSaveFilePicker = () => ({ createWritable: () => file });
+  window.showSaveFilePicker = async () => ({ createWritable: () => file });
+}"""
+CLOSED_PICKER = """() => {
+  window.showSaveFilePicker = () => Promise.reject(new DOMException("aborted", "AbortError"));
 }"""
 
 
@@ -130,7 +137,7 @@ def test_maintenance_reports_only_what_it_has_done(tab, client):
     page = tab.open("#/cluster")
     dialog = page.get_by_role("dialog")
     press(page, "Compact")
-    press(dialog, "Compact")
+    press(dialog, "Review")
     dialog.get_by_text("Nothing is older than a day").wait_for()
     assert focused(page) == "Cancel"
     press(dialog, "Cancel")
@@ -147,6 +154,80 @@ def test_maintenance_reports_only_what_it_has_done(tab, client):
     page.evaluate("release()")
     page.get_by_text("no snapshot was saved").wait_for()
     assert page.evaluate("fate") == "gone"
+
+
+def test_ages_go_by_the_servers_clock_if_that_of_the_browser_is_ahead(browser, server, client):
+    first = client.put("/young", "first").revision
+    last = client.put("/young", "second").revision
+    with console(browser, server.url) as tab:
+        tab.page.clock.set_system_time(time.time() + 2 * 3600)
+        page = tab.open("#/key//young?tab=history")
+        page.get_by_role("option").first.get_by_text(re.compile("now|second|minute")).wait_for()
+        dialog = page.get_by_role("dialog")
+        press(page, "Show the keys of another time")
+        press(dialog, "1 hour ago")
+        page.locator(".banner").wait_for()
+        assert page.url.endswith("rev=1")
+
+        press(tab.open("#/cluster"), "Compact")
+        dialog.get_by_label("Keep").select_option("the last hour")
+        press(dialog, "Review")
+        dialog.get_by_text("Nothing is older than an hour").wait_for()
+        dialog.get_by_label("Keep").select_option("only the current values")
+        press(dialog, "Review")
+        dialog.get_by_text(f"before revision {last}, which was written").wait_for()
+    assert client.get("/young", revision=first).value == b"first"
+
+
+@pytest.mark.parametrize(
+    ("lines", "is_reset", "told"),
+    [(1, False, "ended early"), (-1, False, "ended early"), (1, True, "connection has broken")],
+    ids=["after-one-part", "before-the-checksum", "reset"],
+)
+def test_a_snapshot_that_a_proxy_cuts_off_is_not_saved(tab, server, client, lines, is_reset, told):
+    client.put("/large", b"x" * 1_000_000)
+    whole = tab.context.request.post(f"{server.url}/v3/maintenance/snapshot", data="{}").body()
+    body = b"".join(whole.splitlines(keepends=True)[:lines])
+
+    def proxy(connection):
+        request = b""
+        while not request.endswith(b"{}"):
+            request += connection.recv(65536) or b"{}"
+        length = len(whole if is_reset else body)
+        connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (length, body))
+
+    page = tab.open("#/cluster")
+    page.evaluate(SLOW_FILE)
+    page.evaluate("() => { window.release = true; window.fate = 'open'; }")
+    with listening(proxy) as port:
+        page.route("**/snapshot", lambda route: route.continue_(url=f"http://127.0.0.1:{port}/"))
+        press(page, "Take a snapshot")
+        dialog = page.get_by_role("dialog")
+        press(dialog, "Save to a file")
+        alert = dialog.get_by_role("alert").inner_text()
+        page.unroute("**/snapshot")
+    assert told in alert
+    assert "No snapshot was saved" in alert
+    assert page.evaluate("fate") == "gone"
+    press(dialog, "Cancel")
+
+
+def test_a_closed_file_picker_and_a_huge_quota_get_plain_words(tab):
+    page = tab.open("#/cluster")
+    dialog = page.get_by_role("dialog")
+    page.evaluate(CLOSED_PICKER)
+    press(page, "Take a snapshot")
+    press(dialog, "Save to a file")
+    dialog.get_by_text("No file was chosen").wait_for()
+    press(dialog, "Cancel")
+
+    press(page, "Set a quota")
+    for label, told in (("Maximum keys", "Maximum keys: "), ("Maximum size", "at most 9,000 TB")):
+        dialog.get_by_label(label).fill("1" + "0" * 20)
+        press(dialog, "Save")
+        dialog.get_by_role("alert").get_by_text(told).wait_for()
+        dialog.get_by_label(label).fill("")
+    press(dialog, "Cancel")
 
 
 @pytest.mark.long

@@ -9,16 +9,15 @@ import pytest
 
 from pykvd import Client
 from tests.harness import wait_until
-from tests.integration.cluster.cluster import clustered
-from tests.integration.console.browser import console, press
+from tests.integration.cluster.cluster import QUICK, clustered
+from tests.integration.console.browser import console, log_in, press
 from tests.integration.console.editing import review_edit, save
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
 
-pytestmark = pytest.mark.long
 
-
+@pytest.mark.long
 def test_the_cluster_page_shows_a_killed_member_and_can_transfer_leadership(
     browser: Browser,
 ) -> None:
@@ -53,6 +52,7 @@ def test_the_cluster_page_shows_a_killed_member_and_can_transfer_leadership(
                 assert cluster.leader() is target
 
 
+@pytest.mark.long
 def test_without_a_quorum_the_keys_page_says_why_it_shows_no_keys(browser: Browser) -> None:
     with clustered(("n1", "n2")) as cluster:
         cluster.start()
@@ -71,6 +71,7 @@ def test_without_a_quorum_the_keys_page_says_why_it_shows_no_keys(browser: Brows
             assert page.locator(".waiting").count() == 0
 
 
+@pytest.mark.long
 def test_watch_and_an_open_editor_go_on_through_a_change_of_leader(browser: Browser) -> None:
     with clustered() as cluster:
         cluster.start()
@@ -93,6 +94,7 @@ def test_watch_and_an_open_editor_go_on_through_a_change_of_leader(browser: Brow
             ]
 
 
+@pytest.mark.long
 def test_a_learner_a_refused_member_and_a_login_without_a_quorum_name_the_next_step(
     browser: Browser,
 ) -> None:
@@ -126,3 +128,73 @@ def test_a_learner_a_refused_member_and_a_login_without_a_quorum_name_the_next_s
             second.kill()
             press(dialog, "Log in")
             dialog.get_by_text("Start the members that are down").wait_for()
+
+
+def test_watch_shows_each_change_once_while_the_leadership_moves_to_and_fro(browser):
+    with clustered() as cluster:
+        cluster.start()
+        here = cluster.leader()
+        with Client(here.endpoint) as client, console(browser, here.url) as tab:
+            page = tab.open("#/watch//moved/")
+            page.get_by_text("Waiting for changes").wait_for()
+            revisions = [client.put("/moved/key", "").revision]
+            for _ in range(2):
+                cluster.leader().kill()
+                cluster.heal()
+                revisions += [client.put("/moved/key", "").revision for _ in range(10)]
+            page.get_by_text("21 changes seen").wait_for()
+            shown = page.locator("tbody td:last-child").all_inner_texts()
+            assert shown == [str(each) for each in reversed(revisions)]
+
+
+def test_with_auth_and_without_a_quorum_the_cards_say_who_is_down(browser):
+    with clustered(flags=[*QUICK, "--bcrypt-cost=4"]) as cluster:
+        cluster.start()
+        here, *others = cluster
+        with Client(here.endpoint) as client, console(browser, here.url) as tab:
+            client.auth.add_user("root", "pw")
+            client.auth.grant_role("root", "root")
+            client.auth.enable()
+            page = tab.open("#/access")
+            log_in(page)
+            page.get_by_role("button", name="Add a user").wait_for()
+            for member in others:
+                member.kill()
+            tab.open("#/cluster")
+            for member in others:
+                page.get_by_role("region", name=member.name).get_by_text("Down").wait_for()
+            page.locator("#verdict").get_by_text("no leader").first.wait_for(state="attached")
+
+            # Calls that need a quorum would fail, and the banner would warn of those.
+            asked = set()
+            page.on("request", lambda request: asked.add(request.url.partition("/v3/")[2]))
+            for _ in range(2):
+                with page.expect_response("**/overview/log"):
+                    pass
+            assert not [path for path in asked if path.startswith(("auth", "quota", "maintenance"))]
+
+
+def test_the_page_of_a_removed_member_says_so_and_links_to_the_consoles_of_the_others(browser):
+    with clustered() as cluster:
+        cluster["n3"].flags += ("--enable-ui=false",)
+        cluster.start()
+        with console(browser, cluster["n1"].url) as tab:
+            page = tab.open("#/cluster")
+            page.get_by_role("region", name="n3").get_by_text("Lag").wait_for()
+            page.get_by_role("region", name="n2").get_by_role("link").wait_for()
+            assert page.get_by_role("link", name="Open its console").count() == 1
+            press(page.get_by_role("region", name="n1"), "Remove")
+            dialog = page.get_by_role("dialog")
+
+            def is_accepted():
+                press(dialog, "Remove n1")
+                dialog.get_by_text("Waiting for the server").wait_for(state="detached")
+                return not dialog.count()
+
+            wait_until(is_accepted, "the cluster to allow the removal", pause=1)
+            box = page.locator(".alarm", has_text="This member was removed")
+            box.get_by_text(f"pykvctl ui --endpoints {cluster['n3'].url}").wait_for()
+            cluster["n1"].wait_exit()
+            assert "Down" not in page.locator("main").inner_text()
+            box.get_by_role("link").click()
+            page.get_by_role("region", name="n2").get_by_text("serves this page").wait_for()

@@ -123,6 +123,8 @@ def test_pykvctl_ui_shows_edits_and_maintains_a_real_etcd(browser: Browser) -> N
             page = tab.open("#/cluster")
             for action, outcome in (("Compact", "is gone"), ("Defragment", "is defragmented")):
                 press(page, action)
+                if action == "Compact":
+                    press(page, "Review")
                 press(page.get_by_role("dialog"), action)
                 page.get_by_text(outcome).wait_for()
             page.get_by_text("This server keeps no metrics of the last hour").wait_for()

@@ -10,12 +10,13 @@ from pykvd import Client
 from pykvd.client import put
 from tests.harness import PYKVD, running
 from tests.integration.console.browser import console, press, reload
+from tests.integration.console.editing import below, file, finish, review
 from tests.integration.pykvctl.runner import run_cli
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from playwright.sync_api import Browser, Locator
+    from playwright.sync_api import Browser
 
     from tests.integration.console.browser import Console
 
@@ -41,34 +42,6 @@ def fill(client: Client, prefix: str, count: int) -> dict[bytes, bytes]:
         numbers = range(start, min(count, start + 100))
         client.txn().then(*[put(f"{prefix}{n:03}", f"value {n}") for n in numbers]).commit()
     return below(client, prefix)
-
-
-def below(client: Client, prefix: str) -> dict[bytes, bytes]:
-    """The values of a folder by their names in it."""
-    return {each.key[len(prefix) :]: each.value for each in client.scan(prefix, prefix=True)}
-
-
-def review(tab: Console, address: str, action: str, given: Any) -> Locator:
-    """Open the dialog of an action, give it a name or files, and ask for the plan."""
-    page = tab.open(address)
-    reload(page)
-    press(page, f"{action} …")
-    dialog = page.get_by_role("dialog")
-    if isinstance(given, str):
-        dialog.get_by_role("textbox").fill(given)
-    else:
-        dialog.locator("[type=file]").set_input_files(given)
-    press(dialog, "Review")
-    return dialog
-
-
-def finish(dialog: Locator, name: str) -> None:
-    press(dialog, name)
-    dialog.wait_for(state="detached")
-
-
-def file(name: str, content: bytes) -> dict[str, Any]:
-    return {"name": name, "mimeType": "application/octet-stream", "buffer": content}
 
 
 def test_a_folder_is_shown_as_a_paged_searchable_table(tab: Console, client: Client) -> None:
@@ -256,7 +229,7 @@ def test_export_and_import_preserve_arbitrary_bytes(
     dialog.get_by_label("Delete the keys").check()
     press(dialog, "Review")
     dialog.get_by_text("1 key will be deleted").wait_for()
-    finish(dialog, "Import 12 keys")
+    finish(dialog, "Import 11 keys and delete 1 key")
     assert below(client, prefix) == keys | {b"session": b"x"}
 
 
@@ -275,6 +248,33 @@ def test_the_console_and_pykvctl_can_import_each_others_exports(
     client.delete(prefix, prefix=True)
     finish(review(tab, f"#/keys/{prefix}", "Import", theirs), "Import 10 keys")
     assert below(client, prefix) == AWKWARD
+
+
+def test_an_export_is_imported_into_another_folder(tab, client, tmp_path):
+    client.put_many({"/src/db/host": "h", "/src/db/port": "1"})
+    path = export(tab, "/src/", "yaml", tmp_path)
+    dialog = review(tab, "#/keys//dst/", "Import", path)
+    dialog.get_by_text("The prefix /src/ of the file's keys becomes /dst/.").wait_for()
+    finish(dialog, "Import 2 keys")
+    assert below(client, "/dst/") == below(client, "/src/")
+
+    dialog = review(tab, "#/keys//other/", "Import", path)
+    press(dialog, "Back")
+    dialog.get_by_label("Prefix to replace").fill("/src/db/")
+    press(dialog, "Review")
+    finish(dialog, "Import 2 keys")
+    assert below(client, "/other/") == {b"host": b"h", b"port": b"1"}
+
+
+def test_a_table_whose_last_page_is_emptied_shows_the_page_before(tab, client):
+    fill(client, "/shrinks/", 52)
+    page = tab.open("#/keys//shrinks/")
+    page.get_by_text("1\u201350 of 52").wait_for()
+    press(page, "Next")
+    page.get_by_text("51\u201352 of 52").wait_for()
+    client.delete("/shrinks/05", prefix=True)
+    page.get_by_text("1\u201350 of 50").wait_for()
+    assert page.locator(".listing tbody tr").count() == 50
 
 
 @long

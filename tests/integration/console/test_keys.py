@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.integration.console.browser import reload
+from tests.integration.console.browser import press, reload
+from tests.integration.console.editing import below, save
 
 if TYPE_CHECKING:
     from pykvd import Client
@@ -214,6 +215,46 @@ def test_leading_and_trailing_spaces_in_keys_and_values_are_made_visible(
     page.get_by_role("button", name="Save").click()
     page.get_by_text("is saved").wait_for()
     assert client.get("/ends/db").value == b"secret "
+
+
+def test_a_typed_name_means_the_key_that_is_shown_so(tab, client):
+    client.put(b"/typed/a\xff", "binary")
+    page = tab.open("#/keys//typed/")
+    page.get_by_role("cell", name="binary").wait_for()
+    press(page, "New key")
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_role("textbox", name="Key").fill(r"/typed/a\xff")
+    dialog.get_by_text("stands for one byte").wait_for()
+    press(dialog, "Review")
+    dialog.get_by_text("exists already").wait_for()
+    dialog.get_by_role("textbox", name="Key").fill(r"/typed/a\x5cxff\dir")
+    press(dialog, "Review")
+    save(dialog)
+    assert list(below(client, "/typed/")) == [rb"a\xff\dir", b"a\xff"]
+    page.get_by_role("heading", name=r"/typed/a\x5cxff\dir").wait_for()
+    page.get_by_label("Search keys").fill(r"/typed/a\xff")
+    page.get_by_text("1 key with this prefix").wait_for()
+    page.get_by_role("link", name=r"/typed/a\xff", exact=True).first.click()
+    page.locator("pre", has_text="binary").wait_for()
+    page.get_by_label("Search keys").fill("")
+
+
+def test_a_section_in_brackets_is_text_and_a_broken_list_is_invalid_json(tab, client):
+    page = tab.open("#/keys//syntax/")
+    page.get_by_role("heading", name="/syntax/").wait_for()
+    press(page, "New key")
+    dialog = page.get_by_role("dialog")
+    for text, syntax in (
+        ("[section]\na = 1", "Text"),
+        ("[1, 2", "JSON"),
+        ("[[servers]]", "Text"),
+        ('[["a"', "JSON"),
+        ("[2026-01-01] started", "Text"),
+    ):
+        dialog.get_by_role("textbox", name="Value").fill(text)
+        assert dialog.get_by_label("Syntax").input_value() == syntax, text
+    press(dialog, "Review")
+    save(dialog)
 
 
 @pytest.mark.in_ci("Search keys-*")

@@ -1,13 +1,16 @@
-"""The page Leases agrees with the library about holders, waiters, claims and delays."""
+"""The page Leases agrees with the library about holders and waiters."""
 
-from contextlib import ExitStack, contextmanager, suppress
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
 from pykvd import Client
 from tests.harness import PYKVD, running
 from tests.harness.server import newest_etcd
-from tests.integration.console.browser import CUT_OFF, console
+from tests.integration.console.browser import CUT_OFF, console, press
 from tests.integration.console.local_console import local_console
 
 
@@ -88,29 +91,27 @@ def test_semaphore_holders_are_shown_despite_10000_other_keys_under_its_prefix(t
         assert card(opened(tab), "big") == {"Held by 2 of 2": 2}
 
 
-def test_the_leases_page_names_the_queue_job_of_each_lease_and_warns_before_revoking_it(
-    browser, server, client
-):
-    queue = client.namespace("/shop/").queue("mail")
-    failed, claimed, gone = (f"/shop/{key.decode()}" for key in queue.put_many(["a", "b", "c"]))
-    delayed = client.priority_queue("reports").put("d", 3, delay=600).decode()
-    with suppress(ZeroDivisionError), queue.claim(retry_delay=900):
-        raise ZeroDivisionError
+def test_the_leases_page_names_host_and_process_of_pykvctl_lock(tab, server):
+    command = [sys.executable, "-m", "pykvctl", "--endpoints", server.endpoint, "lock", "job"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as holder:
+        try:
+            assert holder.stdout.readline().startswith(b"job/")
+            assert holder.stdout.readline() == b"\n"  # as with etcdctl
+            shown = opened(tab).get_by_role("region", name="job/").get_by_role("link")
+            assert shown.inner_text() == f"{socket.gethostname()} pid {holder.pid}"
+        finally:
+            holder.terminate()
+
+
+def test_revoking_a_workers_lease_warns_that_its_jobs_may_run_twice(browser, server, client):
+    queue = client.queue("mail")
+    queue.put("a")
     phone = {"width": 360, "height": 700}
-    with queue.claim(), queue.claim(), console(browser, server.url, viewport=phone) as tab:
-        client.delete(gone)
+    with queue.claim(), console(browser, server.url, viewport=phone) as tab:
         page = opened(tab)
-        assert sorted(page.locator("tbody .each").all_inner_texts()) == [
-            f"Claim of the job {claimed}",
-            f"Delay of the job {failed}",
-            f"Delay of the job {delayed}",
-            f"Left by the deleted job {gone}",
-        ]
         assert page.evaluate(CUT_OFF) == []
-        for job, warning in ((claimed, "may run twice"), (delayed, "available immediately")):
-            page.get_by_role("row").filter(has_text=job).get_by_role("button").click()
-            assert warning in page.get_by_role("dialog").inner_text()
-            page.get_by_role("button", name="Cancel").click()
+        press(page.get_by_role("row").filter(has_text="mail"), "Revoke")
+        assert "may run twice" in page.get_by_role("dialog").inner_text()
 
 
 @contextmanager
@@ -139,13 +140,11 @@ def tenant(browser, kind):
 def test_the_leases_page_shows_a_non_root_users_lock_and_claim_despite_10000_queued_jobs(browser):
     with tenant(browser, PYKVD) as (shop, tab):
         queue = shop.queue("jobs")
-        for number in range(101):
-            queue.put("later", delay=3000 + 100 * number)
         queue.put_many(["now"] * 10_000)
         with shop.lock("locks/deploy"), queue.claim():
             page = opened(tab)
             assert card(page, "/shop/locks/deploy") == {"Held by": 1}
-            assert page.get_by_text("Claim of the job").count() == 1
+            assert page.get_by_role("row").filter(has_text="jobs").count() == 1
 
 
 def test_the_console_shows_a_prefix_limited_user_its_locks_on_a_real_etcd(browser):

@@ -43,6 +43,32 @@ def test_watch_says_what_it_has_dropped_and_continues_after_going_back(tab, clie
     assert page.locator("tbody tr").count() == 300
 
 
+def test_a_paused_watch_counts_all_changes_and_its_tab_keeps_the_log(tab, client):
+    page = tab.open("#/watch//paused/")
+    page.get_by_text("Waiting for changes").wait_for()
+    client.put("/paused/first", "")
+    page.get_by_text("1 change seen").wait_for()
+    press(page, "Pause")
+    client.put_many({f"/paused/{number}": "" for number in range(350)})
+    page.get_by_text("351 changes seen, 350 of them since the pause").wait_for()
+    page.get_by_role("link", name="Access").click()
+    page.get_by_role("heading", name="Users and roles").wait_for()
+    page.get_by_role("link", name="Watch").click()
+    page.get_by_text("351 changes seen").wait_for()
+    assert page.locator("tbody tr").count() == 300
+
+
+def test_all_results_of_a_search_add_no_key_to_the_tree(tab, client):
+    client.put_many({f"/found/name{number}": "" for number in range(21)})
+    page = tab.open("#/keys//found/")
+    page.get_by_role("treeitem", name="name0").wait_for()
+    page.get_by_label("Search keys").fill("/found/name")
+    page.get_by_role("link", name="All 21").click()
+    page.get_by_role("heading", name="/found/name", exact=True).wait_for()
+    page.get_by_text("1\u201321 of 21").wait_for()
+    assert "x00" not in page.locator(".tree").text_content()
+
+
 def test_a_history_opens_the_linked_revision_and_says_what_is_compacted(tab, client):
     revisions = [client.put("/often", f"value {number}").revision for number in range(120)]
     client.compact(revisions[2])

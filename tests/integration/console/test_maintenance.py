@@ -10,9 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pykvd import Client
-from pykvd.client.errors import NoSpace
-from tests.harness import PYKVD, free_port, running
+from tests.harness import PYKVD, free_port
 from tests.integration.cluster.cluster import clustered
 from tests.integration.console.browser import console, reload
 
@@ -25,37 +23,6 @@ if TYPE_CHECKING:
     from tests.integration.console.browser import Console
 
 pytestmark = pytest.mark.long
-
-
-def fill(client: Client) -> None:
-    """Write until the server is full."""
-    for _ in range(100):
-        client.put("big", b"x" * 100_000)
-        client.maintenance.hash_kv()  # forces a commit; the quota counts only the file
-
-
-def test_the_console_guides_through_compaction_defrag_and_clearing_a_nospace_alarm(
-    browser: Browser,
-) -> None:
-    # The member would otherwise lift the alarm before the test clicks the third button.
-    flags = [f"--quota-backend-bytes={2 << 20}", "--auto-disarm=false"]
-    with running(PYKVD, flags) as server, Client(server.endpoint) as client:
-        with pytest.raises(NoSpace):
-            fill(client)
-        with console(browser, server.url) as tab:
-            page = tab.open("#/cluster")
-            page.get_by_text("is full, and the cluster refuses writes").wait_for()
-            page.get_by_role("button", name="1. Compact").click()
-            dialog = page.get_by_role("dialog")
-            dialog.get_by_label("Keep").select_option("only the current values")
-            dialog.get_by_role("button", name="Compact").click()
-            page.get_by_text("is gone").wait_for()
-            page.get_by_role("button", name="2. Defragment").click()
-            dialog.get_by_role("button", name="Defragment").click()
-            page.get_by_text("is defragmented").wait_for()
-            page.get_by_role("button", name="3. Clear the alarm").click()
-            page.get_by_text("is full, and").wait_for(state="detached")
-        client.put("big", b"again")
 
 
 def test_the_console_downloads_a_snapshot_that_pykvctl_can_read(

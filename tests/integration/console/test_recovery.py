@@ -11,7 +11,7 @@ import pytest
 from pykvd import Client
 from tests.harness import PYKVD, running, wait_until
 from tests.harness.freezing import frozen
-from tests.integration.console.browser import console, log_in, reload
+from tests.integration.console.browser import CUT_OFF, console, log_in, reload
 from tests.integration.console.outages import (
     copy_directory,
     in_background,
@@ -374,7 +374,7 @@ def test_a_logged_in_page_resumes_live_updates_after_a_snapshot_restore(
         own_server.start()
         if backup_has_auth:
             page.get_by_role("dialog", name="Log in").wait_for()
-            banner(page, "Out of date").wait_for()
+            assert "damaged" not in page.locator("body").inner_text()
             log_in(page)
         page.locator("pre.value", has_text="saved").wait_for()
         page.get_by_role("button", name="Review").click()
@@ -429,6 +429,72 @@ def test_dialogs_opened_before_a_restore_do_not_silently_overwrite_restored_keys
             editor.get_by_role("button", name="Save").click()
             editor.get_by_text("is saved").wait_for()
             assert client.get("/app/key").value == b"my text"
+
+
+@pytest.mark.parametrize("is_exact", [False, True], ids=["raised", "exact"])
+def test_watch_shows_all_changes_after_a_restore_or_marks_the_gap(browser, own_server, is_exact):
+    with console(browser, own_server.url) as tab:
+        with Client(own_server.endpoint) as client:
+            client.maintenance.save_snapshot(own_server.home / "backup.db")
+            page = tab.open(WATCH)
+            page.get_by_text("Waiting for changes").wait_for()
+            client.put("/app/lost", "")
+            page.get_by_text("1 change seen").wait_for()
+        own_server.stop()
+        restore_snapshot(own_server, *["--bump-revision=0"] * is_exact)
+        with out_of_sight(own_server) as client:
+            revisions = [client.put(f"/app/{number}", "").revision for number in range(20)]
+        own_server.start()
+        gap = page.locator("tr.gap", has_text="The store was restored").inner_text()
+        if is_exact:
+            assert f"changes up to revision {revisions[-1]} are not shown" in gap
+        else:
+            page.get_by_text("21 changes seen").wait_for()
+            shown = page.locator("td[data-label=Revision]").all_inner_texts()
+            assert shown[:20] == [str(each) for each in reversed(revisions)]
+
+
+def test_a_keys_history_shows_a_restore_and_the_deleted_keys_lack_its_marker(browser, own_server):
+    with Client(own_server.endpoint) as client:
+        client.put_many({"key": "saved", "gone": ""})
+        saved = client.delete("gone").revision
+        client.maintenance.save_snapshot(own_server.home / "backup.db")
+    own_server.stop()
+    restore_snapshot(own_server)
+    own_server.start()
+    with console(browser, own_server.url) as tab:
+        page = tab.open("#/key/key?tab=history")
+        page.get_by_text(f"A backup of revision {saved} was restored").wait_for()
+        page.locator(".diff td.added:not(.number)", has_text="saved").wait_for()
+        page = tab.open("#/keys/?tab=deleted")
+        page.locator(".choices li", has_text="gone").wait_for()
+        assert page.locator(".choices li").count() == 1
+
+
+def test_a_lost_revision_is_called_lost_and_long_revisions_fit_a_phone(browser, own_server):
+    with Client(own_server.endpoint) as client:
+        client.put_many({"/app/key": "saved", "/app/gone": ""})
+        client.maintenance.save_snapshot(own_server.home / "backup.db")
+        lost = client.put("/app/key", "lost").revision
+    own_server.stop()
+    restore_snapshot(own_server, f"--bump-revision={4 * 10**12}")
+    own_server.start()
+    with Client(own_server.endpoint) as client:
+        client.put("/app/key", "new")
+        revision = client.delete("/app/gone").revision
+    with console(browser, own_server.url, viewport={"width": 360, "height": 700}) as tab:
+        for address in ("key//app/key?rev", "keys//app/?rev", "key//app/key?tab=history&at"):
+            page = tab.open(f"#/{address}={lost}")
+            page.locator(".pane").get_by_text(f"Revision {lost} was lost when a backup").wait_for()
+        for address, shown in (
+            ("key//app/key?tab=history", f"Revision {revision - 1}"),
+            ("keys//app/?tab=deleted", f"revision {revision}"),
+            (f"keys//app/?tab=changes&from={revision - 2}", "removed: /app/gone"),
+            (f"key//app/key?rev={revision}", "new"),
+        ):
+            page = tab.open(f"#/{address}")
+            page.locator(".pane").get_by_text(shown).first.wait_for(state="attached")
+            assert page.evaluate(CUT_OFF) == [], address
 
 
 # The tabs of `tabs` stay open until the module ends, and would slow down any test behind these.
@@ -493,20 +559,3 @@ def test_open_pages_show_the_restored_data_and_resume_live_updates_after_a_resto
     tabs.expect(saved, LIVE_VIEWS | OTHER_VIEWS)
     tabs.watch.get_by_text("The store was restored").wait_for()
     tabs.expect_to_follow()
-
-
-def test_a_keys_history_shows_a_restore_and_the_deleted_keys_lack_its_marker(browser, own_server):
-    with Client(own_server.endpoint) as client:
-        client.put_many({"key": "saved", "gone": ""})
-        saved = client.delete("gone").revision
-        client.maintenance.save_snapshot(own_server.home / "backup.db")
-    own_server.stop()
-    restore_snapshot(own_server)
-    own_server.start()
-    with console(browser, own_server.url) as tab:
-        page = tab.open("#/key/key?tab=history")
-        page.get_by_text(f"A backup of revision {saved} was restored").wait_for()
-        page.locator(".diff td.added:not(.number)", has_text="saved").wait_for()
-        page = tab.open("#/keys/?tab=deleted")
-        page.locator(".choices li", has_text="gone").wait_for()
-        assert page.locator(".choices li").count() == 1

@@ -1,5 +1,6 @@
-"""The two rescues work to their end: a deleted folder, and a full cluster."""
+"""Rescues work to their end: a deleted folder, an action of the console, and a full cluster."""
 
+import json
 from contextlib import suppress
 
 import pytest
@@ -9,6 +10,8 @@ from pykvd.client.errors import NoSpace
 from tests.harness import wait_until
 from tests.integration.cluster.cluster import clustered
 from tests.integration.console.browser import console, press
+from tests.integration.console.editing import below, file, finish, review
+from tests.integration.pykvctl.runner import run_cli
 
 
 def test_one_deletion_comes_back_whole_and_without_what_was_deleted_before(tab, client):
@@ -31,8 +34,7 @@ def test_one_deletion_comes_back_whole_and_without_what_was_deleted_before(tab, 
     dialog = page.get_by_role("dialog")
     press(dialog, "Restore 578 keys")
     dialog.get_by_text("576 keys restored").wait_for()
-    assert "keep its value: /lost/taken." in dialog.inner_text()
-    assert "anyway: /lost/ended." in dialog.inner_text()
+    assert dialog.locator("pre").all_inner_texts() == ["/lost/taken", "/lost/ended"]
     press(dialog, "Close")
     found = {each.key.decode(): each.value.decode() for each in client.scan("/lost/", prefix=True)}
     assert found == wanted | {"/lost/taken": "new", "/lost/alive": ""}
@@ -43,44 +45,141 @@ def test_one_deletion_comes_back_whole_and_without_what_was_deleted_before(tab, 
     page.get_by_text("3 keys of 579 differ").wait_for()
 
 
-@pytest.mark.long
-def test_a_full_cluster_of_three_writes_again_after_the_steps_on_the_page(browser):
-    # The members would otherwise lift their alarms before the test presses the third button.
-    with clustered(flags=[f"--quota-backend-bytes={2 << 20}", "--auto-disarm=false"]) as cluster:
+def test_the_review_of_a_deletion_names_every_key_that_was_written_again(tab, client):
+    names = [f"/again/{number:02}" for number in range(20)]
+    client.put_many(dict.fromkeys(names, "old"))
+    client.delete("/again/", prefix=True)
+    client.put_many(dict.fromkeys(names[:12], "new"))
+    client.delete(names[0])
+    page = tab.open("#/keys//again/?tab=deleted")
+    page.get_by_label("Deletion").select_option(index=1)
+    press(page, "Restore this deletion")
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_text("has 20 keys").wait_for()
+    assert dialog.locator("pre").inner_text().split() == names[:12]
+    press(dialog, "Restore 8 keys")
+    dialog.get_by_text("8 keys restored").wait_for()
+    assert dialog.locator("pre").inner_text().split() == names[:12]
+    press(dialog, "Close")
+    assert list(below(client, "/again/").values()) == [b"new"] * 11 + [b"old"] * 8
+
+
+def test_the_newest_deletion_is_offered_even_if_it_has_one_key(tab, client):
+    client.put_many({"/last/a1": "", "/last/a2": "", "/last/b": "wanted"})
+    client.delete("/last/a", prefix=True)
+    client.delete("/last/", prefix=True)
+    page = tab.open("#/keys//last/?tab=deleted")
+    press(page, "Restore this deletion")
+    finish(page.get_by_role("dialog"), "Restore 1 key")
+    assert below(client, "/last/") == {b"b": b"wanted"}
+
+
+def review_pruning(tab, prefix, content):
+    dialog = review(
+        tab, f"#/keys/{prefix}", "Import", [file("a.json", json.dumps(content).encode())]
+    )
+    press(dialog, "Back")
+    dialog.get_by_label("Delete the keys").check()
+    press(dialog, "Review")
+    return dialog
+
+
+def test_an_import_that_only_deletes_says_so_and_is_one_deletion(tab, client):
+    client.put_many({f"/pruned/{number:04}": "x" for number in range(600)})
+    client.put("/pruned/0100-leased", "x", lease=client.lease(600))
+    before = below(client, "/pruned/")
+    finish(review_pruning(tab, "/pruned/", {"/pruned/0300": "x"}), "Delete 599 keys")
+    tab.page.get_by_text("Delete 599 keys: done.").wait_for()
+    assert list(below(client, "/pruned/")) == [b"0100-leased", b"0300"]
+    press(tab.page, "Deleted keys")
+    press(tab.page, "Restore this deletion")
+    finish(tab.page.get_by_role("dialog"), "Restore 599 keys")
+    assert below(client, "/pruned/") == before
+
+
+def test_undo_takes_back_an_import_of_many_transactions_and_names_what_it_leaves(tab, client):
+    client.put_many({f"/undone/{number:03}": "old" for number in range(300)})
+    before = below(client, "/undone/")
+    content = {f"/undone/{number:03}": "new" for number in range(0, 290, 2)}
+    dialog = review_pruning(tab, "/undone/", content | {"/undone/295-between": "new"})
+    finish(dialog, "Import 146 keys and delete 155 keys")
+    assert set(below(client, "/undone/").values()) == {b"new"}
+    client.put_many({"/undone/000": "theirs", "/undone/001": "theirs"})
+    press(tab.page, "Undo")
+    dialog.get_by_text("changed since").wait_for()
+    assert sorted(dialog.locator("pre").inner_text().split()) == ["/undone/000", "/undone/001"]
+    finish(dialog, "Restore 298 keys and delete 1 key")
+    assert below(client, "/undone/") == before | {b"000": b"theirs", b"001": b"theirs"}
+
+
+def test_undo_of_a_rename_keeps_the_new_name_if_the_old_one_is_taken(tab, client):
+    client.put_many({"/from/a": "1", "/from/b": "2"})
+    dialog = review(tab, "#/keys//from/", "Rename", "/to/")
+    finish(dialog, "Rename 2 keys")
+    client.put("/from/b", "theirs")
+    press(tab.page, "Undo")
+    finish(dialog, "Restore 1 key and delete 1 key")
+    assert below(client, "/from/") == {b"a": b"1", b"b": b"theirs"}
+    assert below(client, "/to/") == {b"b": b"2"}
+
+
+def test_undo_of_a_key_whose_lease_has_ended_offers_to_restore_it_without_one(tab, client):
+    lease = client.lease(600)
+    client.put("/brief", "value", lease=lease)
+    page = tab.open("#/key//brief")
+    press(page, "Delete …")
+    finish(page.get_by_role("dialog"), "Delete 1 key")
+    lease.revoke()
+    press(page, "Undo")
+    finish(page.get_by_role("dialog"), "Restore without a lease")
+    assert (client.get("/brief").value, client.get("/brief").lease) == (b"value", 0)
+
+
+QUOTA = 2 << 20
+
+
+def fill_up(cluster, client):
+    def is_full():
+        with suppress(NoSpace):
+            client.put("big", b"x" * 50_000)
+        sizes = [each.status().dbSize for each in cluster]
+        return min(sizes) > 0.9 * QUOTA and client.maintenance.alarms()
+
+    wait_until(is_full, "all members to be full")
+
+
+def compact_from_the_box(page):
+    press(page.locator(".alarm", has_text="refuses writes"), "Compact")
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("Keep").select_option("only the current values")
+    press(dialog, "Review")
+    finish(dialog, "Compact")
+
+
+def test_one_compaction_on_the_page_gives_every_member_of_a_full_cluster_room(browser):
+    with clustered(flags=[f"--quota-backend-bytes={QUOTA}"]) as cluster:
         cluster.start()
         with Client(cluster["n1"].endpoint) as client, console(browser, cluster["n1"].url) as tab:
-
-            def is_full():
-                with suppress(NoSpace):
-                    client.put("big", b"x" * 50_000)
-                return all(each.status().dbSize > 0.9 * (2 << 20) for each in cluster) and (
-                    client.maintenance.alarms()
-                )
-
-            wait_until(is_full, "all members to be full")
+            fill_up(cluster, client)
             page = tab.open("#/cluster")
-            box, dialog = page.locator(".alarm"), page.get_by_role("dialog")
+            compact_from_the_box(page)
+            page.locator(".alarm").wait_for(state="detached")
+            assert all(each.status().dbSize < QUOTA / 2 for each in cluster)
+            client.put("big", b"x" * 50_000)
 
-            def defragment(name):
-                press(box, f"2. Defragment {name}")
-                press(dialog, "Defragment")
-                page.get_by_text(f"{name} is defragmented").wait_for()
-                assert cluster[name].status().dbSize < 1 << 20
 
-            press(box, "1. Compact")
-            dialog.get_by_label("Keep").select_option("only the current values")
-            press(dialog, "Compact")
-            page.get_by_text("is gone").wait_for()
-            defragment("n1")
-            box.get_by_text("pykvctl defrag --cluster").wait_for()
-            press(box, "3. Clear the alarm")
-            dialog.get_by_text("n2 and n3 are still full").wait_for()
-            press(dialog, "Cancel")
-            for name in ("n2", "n3"):
-                box.get_by_role("listitem").filter(has_text=name).get_by_role("link").click()
-                defragment(name)
-            press(box, "3. Clear the alarm")
-            box.wait_for(state="detached")
-            for member in cluster:
-                with Client(member.endpoint) as own:
-                    own.put("big", b"x" * 50_000)
+@pytest.mark.long
+def test_the_box_of_a_full_cluster_stays_until_the_last_member_has_room(browser):
+    with clustered(flags=[f"--quota-backend-bytes={QUOTA}", "--auto-disarm=false"]) as cluster:
+        cluster.start()
+        with Client(cluster["n1"].endpoint) as client, console(browser, cluster["n1"].url) as tab:
+            fill_up(cluster, client)
+            page = tab.open("#/cluster")
+            compact_from_the_box(page)
+            for command in (["defrag"], ["alarm", "disarm"]):
+                assert run_cli(["--endpoints", cluster["n1"].endpoint, *command], {})[2] == 0
+            page.get_by_text("n2 and n3 are nearly full").wait_for()
+            assert (
+                run_cli(["--endpoints", cluster["n1"].endpoint, "defrag", "--cluster"], {})[2] == 0
+            )
+            page.locator(".alarm").wait_for(state="detached")

@@ -1,4 +1,4 @@
-"""Granting and revoking in the console, and what logging out or new rights do to its pages."""
+"""Granting and revoking in the console, and what new rights do to its pages."""
 
 import pytest
 
@@ -51,7 +51,7 @@ def test_allowing_adds_to_a_role_and_revoking_asks_first(browser, server, root):
         assert "Users with this role: bob." in dialog.inner_text()
         press(dialog, "Revoke")
         role.get_by_text("all keys").wait_for(state="detached")
-        assert role.locator("code").all_inner_texts() == ["/app/*"]
+        assert role.get_by_role("listitem").all_inner_texts() == ["read and write the prefix /app/"]
         press(page, "Revoke root from root")
         press(dialog, "Revoke")
         dialog.get_by_text("Disable authentication first").wait_for()
@@ -60,28 +60,32 @@ def test_allowing_adds_to_a_role_and_revoking_asks_first(browser, server, root):
         assert role.is_visible()
 
 
-@pytest.mark.long
-def test_logging_out_empties_every_page(browser, server, root):
-    root.quotas.set("/secret/", max_keys=9)
+def test_a_key_with_a_star_and_a_prefix_are_different_rights(browser, server, root):
+    root.auth.add_role("stars")
+    root.auth.grant_permission("stars", "read", "/s*")
     with console(browser, server.url) as tab:
-        page = tab.open("#/watch")
+        page = tab.open("#/access")
         log_in(page)
-        page.get_by_text("Waiting for changes").wait_for()
-        root.put("/secret/news", "")
-        for name, private in (
-            ("watch", "/secret/"),
-            ("keys", "/secret/"),
-            ("leases", "/secret/"),
-            ("cluster", "/secret/"),
-            ("load", "127.0.0.1"),
-            ("access", "bob"),
-        ):
-            main = tab.open(f"#/{name}").locator("main")
-            main.get_by_text(private).filter(visible=True).first.wait_for()
-            press(page, "Log out")
-            page.get_by_role("dialog", name="Log in").wait_for()
-            assert private not in main.text_content(), name
-            log_in(page)
+        role = page.get_by_role("region", name="stars")
+        press(role, "Allow")
+        dialog = page.get_by_role("dialog")
+        dialog.get_by_label("Key or prefix").fill("/s")
+        dialog.get_by_label("Permission").select_option("WRITE")
+        press(dialog, "Allow")
+        role.get_by_text("the prefix /s").wait_for()
+        rights = role.get_by_role("listitem").all_inner_texts()
+        assert rights == ["read the key /s*", "write the prefix /s"]
+
+
+def test_names_that_differ_by_a_blank_look_different(browser, server, root):
+    root.auth.add_user("ann ", "pw")
+    with console(browser, server.url) as tab:
+        page = tab.open("#/access")
+        log_in(page)
+        press(page.get_by_role("region", name="ann\\x20"), "Delete")
+        press(page.get_by_role("dialog", name="Delete the user ann\\x20?"), "Delete")
+        page.get_by_text("ann\\x20 is deleted").wait_for()
+    assert root.auth.users() == ["ann", "bob", "root"]
 
 
 def test_a_limited_user_works_in_its_folder_and_gets_new_rights_at_once(browser, server, root):

@@ -85,6 +85,6 @@ def test_the_manuals_screenshots_can_be_taken_from_a_live_cluster(
                 next(member for member in cluster if member is not leader).kill()
                 for number in range(60_000):  # until there are metrics of half a minute to show
                     client.put("/shop/visits", str(number))
-                    if number % 100 == 0 and page.locator(".plot polyline").count():
+                    if number % 100 == 0 and page.locator(".plot path").count():
                         break
                 shoot(page, "cluster", ".card.down", "#verdict:not(.ok)")

@@ -1,9 +1,9 @@
 // Users and roles, and a check of what a user may do.
 
-import { act, confirm, field, PREFIX } from "./act.js";
-import { between, call, isDenied, session } from "./api.js";
-import { EMPTY, fromShown, isEnd, prefixEnd, prefixRange, show } from "./bytes.js";
-import { button, failure, h, note, replace } from "./dom.js";
+import { act, confirm, field, keyField, PREFIX } from "./act.js";
+import { between, call, isDenied, session, unless } from "./api.js";
+import { EMPTY, equal, fromShown, isEnd, prefixEnd, prefixRange, show, toBase64, visible } from "./bytes.js";
+import { actions, button, failure, h, note, replace, sheet } from "./dom.js";
 import { View } from "./freshness.js";
 import { refill, some } from "./list.js";
 import { may, rangesOf } from "./permissions.js";
@@ -12,23 +12,17 @@ const KINDS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
 
 /** A range in words. */
 function words([start, end]) {
-  if (!end.length) return show(start);
-  if (isEnd(end)) return start.length <= 1 && !start[0] ? "all keys" : `${show(start)} and all later keys`;
-  return show(prefixEnd(start)) === show(end) ? `${show(start)}*` : `${show(start)} to ${show(end)}`;
+  if (!end.length) return `the key ${show(start)}`;
+  if (isEnd(end)) return start.length <= 1 && !start[0] ? "all keys" : `all keys from ${show(start)} on`;
+  return equal(prefixEnd(start), end) ? `the prefix ${show(start)}` : `the keys from ${show(start)} to ${show(end)}`;
 }
 
-/** What ranges allow, in words: `[[words, range, "read and write"]]`. */
+const idOf = (range) => range.map(toBase64).join();
+
+/** What ranges allow: `[[range, "read and write"]]`. */
 function allowed({ read, write }) {
-  const lines = new Map();
-  for (const [kind, ranges] of [["read", read], ["write", write]]) {
-    for (const range of ranges) {
-      const told = words(range);
-      const [, kinds] = lines.get(told) ?? [range, []];
-      if (!kinds.includes(kind)) kinds.push(kind);
-      lines.set(told, [range, kinds]);
-    }
-  }
-  return [...lines].map(([told, [range, kinds]]) => [told, range, kinds.join(" and ")]);
+  const kinds = (id) => Object.entries({ read, write }).filter(([, ranges]) => ranges.some((range) => idOf(range) === id)).map(([kind]) => kind);
+  return [...Map.groupBy([...read, ...write], idOf)].map(([id, [range]]) => [range, kinds(id).join(" and ")]);
 }
 
 /** A form in a dialog: `fields` are inputs by label; `send` and `done`, which gives the outcome's text, get their values. */
@@ -40,11 +34,12 @@ function ask(title, fields, action, send, done) {
 
 const text = (more = {}) => h("input", { required: true, ...more });
 const secret = () => text({ type: "password", autocomplete: "new-password" });
-const options = (names) => names.map((name) => h("option", { value: name, "data-key": name }, name));
+const options = (names) => names.map((name) => h("option", { value: name, "data-key": name }, visible(name)));
 const readRole = async (role, signal) => rangesOf((await call("auth/role/get", { role }, { signal })).perm);
 
 /** Add a right to a role. The server would replace the role's right to the same keys, so both are sent together. */
 function allow(name) {
+  const shown = visible(name);
   const key = text(PREFIX);
   const prefix = h("input", { type: "checkbox", checked: true });
   const all = h("input", { type: "checkbox", onchange: () => (key.disabled = prefix.disabled = all.checked) });
@@ -52,19 +47,19 @@ function allow(name) {
   const write = async ({ signal }) => {
     const start = all.checked ? EMPTY : fromShown(key.value);
     const range = all.checked || prefix.checked ? prefixRange(start) : [start, EMPTY];
-    const [, , before] = allowed(await readRole(name, signal)).find(([told]) => told === words(range)) ?? [];
+    const [, before] = allowed(await readRole(name, signal)).find(([each]) => idOf(each) === idOf(range)) ?? [];
     const permType = before && before !== KINDS[kind.value] ? "READWRITE" : kind.value;
     await call("auth/role/grant", { name, perm: { permType, ...between(...range) } });
-    return { done: `${name} may now ${KINDS[permType]} ${words(range)}.` };
+    return { done: `${shown} may now ${KINDS[permType]} ${words(range)}.` };
   };
   const content = [
-    field("Key or prefix", key),
+    keyField("Key or prefix", key),
     field("All keys with this prefix ", prefix),
     field("Instead, all keys of the store ", all),
     field("Permission ", kind),
     note("The role keeps the rights that it has. To narrow one, revoke it first."),
   ];
-  return act(`What may ${name} do?`, { content, action: "Allow", write });
+  return act(`What may ${shown} do?`, { content, action: "Allow", write });
 }
 
 /** A role or permission in a card; with `revoke` it has a button that asks first. */
@@ -79,31 +74,33 @@ const held = (what, owner, content, revoke) =>
 const card = (name, ...content) => h("section", { class: "card", "aria-label": name, "data-key": name }, h("h3", {}, name), content);
 
 function userCard(name, own, roles, admin) {
+  const shown = visible(name);
   const others = [...new Set([...roles, "root"])].filter((role) => !own.includes(role));
-  const revoke = (role) => admin && { effect: `${name} loses the rights of this role at once.`, send: () => call("auth/user/revoke", { name, role }) };
-  const grant = () => ask(`Grant ${name} a role`, { Role: h("select", {}, options(others)) }, "Grant", (role) => call("auth/user/grant", { user: name, role }), (role) => `${name} has the role ${role}.`);
-  const rekey = () => ask(`New password for ${name}`, { Password: secret() }, "Change", (password) => call("auth/user/changepw", { name, password }), () => `${name} has a new password.`);
-  const remove = () => confirm(`Delete the user ${name}?`, ["Clients that are logged in as this user lose access."], "Delete", () => call("auth/user/delete", { name }), `${name} is deleted.`);
+  const revoke = (role) => admin && { effect: `${shown} loses the rights of this role at once.`, send: () => call("auth/user/revoke", { name, role }) };
+  const grant = () => ask(`Grant ${shown} a role`, { Role: h("select", {}, options(others)) }, "Grant", (role) => call("auth/user/grant", { user: name, role }), (role) => `${shown} has the role ${visible(role)}.`);
+  const rekey = () => ask(`New password for ${shown}`, { Password: secret() }, "Change", (password) => call("auth/user/changepw", { name, password }), () => `${shown} has a new password.`);
+  const remove = () => confirm(`Delete the user ${shown}?`, ["Clients that are logged in as this user lose access."], "Delete", () => call("auth/user/delete", { name }), `${shown} is deleted.`);
   return card(
-    name,
-    own.length ? h("ul", { class: "links" }, own.map((role) => held(role, name, role, revoke(role)))) : note("no roles"),
-    admin && h("div", { class: "actions" }, others.length > 0 && button("Grant a role …", grant), button("Password …", rekey), button("Delete …", remove)),
+    shown,
+    own.length ? h("ul", { class: "links" }, own.map((role) => held(visible(role), shown, visible(role), revoke(role)))) : note("no roles"),
+    admin && actions(others.length > 0 && button("Grant a role …", grant), button("Password …", rekey), button("Delete …", remove)),
   );
 }
 
 function roleCard(name, permissions, users, admin) {
+  const shown = visible(name);
   if (name === "root") return card(name, note("may do everything"));
-  const holders = `Users with this role: ${some([...users.keys()].filter((user) => users.get(user).includes(name))) || "none"}.`;
-  const line = ([told, range, kinds]) => {
+  const holders = `Users with this role: ${some([...users.keys()].filter((user) => users.get(user).includes(name)).map(visible)) || "none"}.`;
+  const line = ([range, kinds]) => {
     const revoke = admin && { effect: `The role may no longer ${kinds} it. ${holders}`, send: () => call("auth/role/revoke", { role: name, ...between(...range) }) };
-    return held(told, name, [h("span", { class: "note" }, kinds), h("code", {}, told)], revoke);
+    return held(words(range), shown, `${kinds} ${words(range)}`, revoke);
   };
   const lines = allowed(permissions);
-  const remove = () => confirm(`Delete the role ${name}?`, [`It is revoked from all users. ${holders}`], "Delete", () => call("auth/role/delete", { role: name }), `${name} is deleted.`);
+  const remove = () => confirm(`Delete the role ${shown}?`, [`It is revoked from all users. ${holders}`], "Delete", () => call("auth/role/delete", { role: name }), `${shown} is deleted.`);
   return card(
-    name,
+    shown,
     lines.length ? h("ul", { class: "links" }, lines.map(line)) : note("no permissions yet"),
-    admin && h("div", { class: "actions" }, button("Allow …", () => allow(name)), button("Delete …", remove)),
+    admin && actions(button("Allow …", () => allow(name)), button("Delete …", remove)),
   );
 }
 
@@ -122,30 +119,20 @@ function authState(enabled, users, admin) {
   ];
 }
 
-const addUser = () => ask("Add a user", { Name: text(), Password: secret() }, "Add", (name, password) => call("auth/user/add", { name, password }), (name) => `${name} is added.`);
-const addRole = () => ask("Add a role", { Name: text() }, "Add", (name) => call("auth/role/add", { name }), (name) => `${name} is added.`);
+const added = (name) => `${visible(name)} is added.`;
+const addUser = () => ask("Add a user", { Name: text(), Password: secret() }, "Add", (name, password) => call("auth/user/add", { name, password }), added);
+const addRole = () => ask("Add a role", { Name: text() }, "Add", (name) => call("auth/role/add", { name }), added);
 
-export function mount(root) {
-  const controller = new AbortController();
-  const [state, body] = [h("div", {}), h("div", {})];
+export function mount(root, signal) {
+  const [state, body] = [h("div"), h("div")];
   const check = question();
-  replace(root, h("div", { class: "sheet" }, h("h1", {}, "Users and roles"), state, check.element, body));
+  sheet(root, "Users and roles", state, check.element, body);
 
   async function read(signal) {
-    const status = await call("auth/status", {}, { signal }).catch((error) => (session.user ? { enabled: true } : Promise.reject(error)));
-    let users;
-    let roles;
-    try {
-      [users = [], roles = []] = await Promise.all([
-        call("auth/user/list", {}, { signal }).then((reply) => reply.users),
-        call("auth/role/list", {}, { signal }).then((reply) => reply.roles),
-      ]);
-    } catch (error) {
-      if (!isDenied(error)) throw error;
-      // Without the role root a user sees itself.
-      const own = (await call("auth/user/get", { name: session.user }, { signal })).roles ?? [];
-      [users, roles] = [[session.user], own];
-    }
+    const status = await call("auth/status", {}, { signal }).catch(unless(() => session.user, { enabled: true }));
+    const lists = await Promise.all(["user", "role"].map((kind) => call(`auth/${kind}/list`, {}, { signal }))).catch(unless(isDenied, null));
+    // Without the role root a user sees itself.
+    const [{ users = [] }, { roles = [] }] = lists ?? [{ users: [session.user] }, await call("auth/user/get", { name: session.user }, { signal })];
     const rolesOf = new Map(await Promise.all(users.map(async (name) => [name, (await call("auth/user/get", { name }, { signal })).roles ?? []])));
     const rangesFor = new Map(await Promise.all(roles.map(async (role) => [role, await readRole(role, signal)])));
     draw(Boolean(status.enabled), rolesOf, rangesFor);
@@ -170,20 +157,19 @@ export function mount(root) {
     );
   }
 
-  new View({ signal: controller.signal, read, fail, afterWrites: true }).refresh();
-  return { update() {}, stop: () => controller.abort() };
+  new View({ signal, read, fail, afterWrites: true }).refresh();
 }
 
 /** "What may alice do with /app/x?", answered as it is typed. */
 function question() {
   let [users, roles] = [];
-  const who = h("select", {});
+  const who = h("select");
   const key = h("input", { placeholder: "/app/config", "aria-label": "Key", spellcheck: "false" });
   const answer = h("p", { role: "status", class: "answer" });
   const look = () => {
-    const own = users.get(who.value) ?? [];
+    const [own, shown] = [users.get(who.value) ?? [], visible(who.value)];
     if (own.includes("root")) {
-      answer.textContent = `${who.value} may do everything: it has the role root.`;
+      answer.textContent = `${shown} may do everything: it has the role root.`;
       return;
     }
     const path = fromShown(key.value);
@@ -191,12 +177,12 @@ function question() {
     if (!path.length) {
       const known = own.map((role) => roles.get(role)).filter(Boolean);
       const ranges = { read: known.flatMap(({ read }) => read), write: known.flatMap(({ write }) => write) };
-      const all = allowed(ranges).map(([told, , kinds]) => `${kinds} ${told}`);
-      answer.textContent = all.length ? `${who.value} may ${all.join(", ")}.` : `${who.value} may do nothing.`;
+      const all = allowed(ranges).map(([range, kinds]) => `${kinds} ${words(range)}`);
+      answer.textContent = all.length ? `${shown} may ${all.join(", ")}.` : `${shown} may do nothing.`;
       return;
     }
-    const told = ["read", "write"].map((kind) => (by(kind).length ? `may ${kind} it (by ${by(kind).join(", ")})` : `may not ${kind} it`));
-    answer.textContent = `${who.value} ${told.join(" and ")}.`;
+    const told = ["read", "write"].map((kind) => (by(kind).length ? `may ${kind} it (by ${by(kind).map(visible).join(", ")})` : `may not ${kind} it`));
+    answer.textContent = `${shown} ${told.join(" and ")}.`;
   };
   who.addEventListener("change", look);
   key.addEventListener("input", look);

@@ -7,7 +7,7 @@
 // An error leaves the step as it is. `notice` tells of a conflict, `back` is the step before, `ready()`
 // enables the button, and `retry` is a field to return to after an error.
 
-import { isUncertain } from "./api.js";
+import { announce, isUncertain } from "./api.js";
 import { button, failure, h, replace, tell } from "./dom.js";
 
 /** After a refused write the buttons pause this long, so that a repeated press cannot answer what is unread. */
@@ -69,10 +69,10 @@ export function act(title, first, { unsaved = () => false, ...options } = {}) {
   }
 
   function body(element, { close, cancel, signal }) {
-    const notice = h("div", {});
-    const fields = h("fieldset", {});
+    const notice = h("div");
+    const fields = h("fieldset");
     const state = h("span", { class: "note", role: "status", tabindex: -1 });
-    const footer = h("footer", {});
+    const footer = h("footer");
     const stop = button("Stop", cancel);
     let [harmless, go, settling] = [null, null, 0];
     const enable = () => go && (go.disabled = isBusy || step.ready?.() === false);
@@ -130,7 +130,7 @@ export function act(title, first, { unsaved = () => false, ...options } = {}) {
       } catch (error) {
         message = error === signal.reason ? "Stopped; nothing was written." : error.message + (write && isUncertain(error) ? UNCERTAIN : "");
       }
-      if (write) document.dispatchEvent(new Event("written"));
+      if (write) announce("written");
       if ("done" in next) {
         close(next.value ?? true);
         if (next.done) tell(next.done, next.offer);
@@ -151,8 +151,19 @@ export const paragraphs = (...texts) => texts.filter(Boolean).map((text) => h("p
 
 export const field = (label, input) => h("label", { class: "field" }, label, input);
 
-/** Attributes of a field for a prefix. The console writes `/app/*` for the prefix `/app/`, so a typed `*` is hardly meant. */
-export const PREFIX = { spellcheck: "false", pattern: ".*[^*]", title: "Leave the * at the end out, or write \\x2a if it is a part of the name." };
+/** A field for a key, which `fromShown` reads. It explains \xNN, which a name such as C:\x86 has by chance. */
+export function keyField(label, input) {
+  const hint = h("small", { hidden: true }, "\\xNN stands for one byte; write \\x5c for a backslash.");
+  input.addEventListener("input", () => (hint.hidden = !/\\x[0-9a-f]{2}/i.test(input.value)));
+  input.spellcheck = false;
+  return [field(label, input), hint];
+}
+
+/** Attributes of a field for a prefix, in which a typed `*` is hardly meant. */
+export const PREFIX = { pattern: ".*[^*]", title: "Leave the * at the end out, or write \\x2a if it is a part of the name." };
+
+/** Attributes of a field for a positive number that the API takes. */
+export const NUMBER = { type: "number", min: 1, max: Number.MAX_SAFE_INTEGER };
 
 /** Explain a change by `texts`, and on confirmation send `request()`. The server's reply proves `done`. */
 export const confirm = (title, texts, action, request, done, kind = "danger") =>

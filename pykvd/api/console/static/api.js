@@ -1,13 +1,17 @@
 // Calls the JSON gateway, like any other client. The token is kept only in this variable.
 
 import { after, compare, equal, fromBase64, prefixRange, show, startsWith, toBase64 } from "./bytes.js";
-import { explain } from "./refusals.js";
+import { fromNanos, skew } from "./format.js";
+import { explain, lostInRestore } from "./refusals.js";
 
 const ROOT = new URL("../v3/", document.baseURI);
 
 let token = "";
 let user = "";
 let login = null;
+
+/** Tell all modules of an event. */
+export const announce = (name) => document.dispatchEvent(new Event(name));
 
 /** `reason` is the server's text, and `message` says it in plain words. */
 export class ApiError extends Error {
@@ -31,16 +35,19 @@ const FUTURE = "etcdserver: mvcc: required revision is a future revision";
 const NO_SPACE = "etcdserver: mvcc: database space exceeded";
 
 /** Whether a call failed because the user's roles do not allow it. */
-export const isDenied = (error) => error instanceof ApiError && error.code === DENIED;
+export const isDenied = (error) => error.code === DENIED;
 
 /** Whether a call failed because the server is a real etcd, which has no such route. */
-export const isLacking = (error) => error instanceof ApiError && (error.status === 404 || error.status === 501);
+export const isLacking = (error) => error.status === 404 || error.status === 501;
+
+/** For `catch`: resolve to `fallback` if the error is `expected`. */
+export const unless = (expected, fallback) => (error) => (expected(error) ? fallback : Promise.reject(error));
 
 /** Whether a read failed because its revision is compacted, or lies in the future. */
-export const isOutOfRange = (error) => error instanceof ApiError && error.code === OUT_OF_RANGE;
+export const isOutOfRange = (error) => error.code === OUT_OF_RANGE;
 
 /** Whether a read failed because the store has not reached its revision yet, as after a restore. */
-export const isFuture = (error) => error instanceof ApiError && error.reason === FUTURE;
+export const isFuture = (error) => error.reason === FUTURE;
 
 /** Whether the same read would fail again, at least until the store changes. */
 export const isFinal = (error) => isDenied(error) || isLacking(error) || isOutOfRange(error);
@@ -51,7 +58,7 @@ export const isTooLarge = (error) => /too many operations|too large|larger than 
 /** Whether a write has failed without a refusal, so that it may have taken effect. */
 export const isUncertain = (error) => error.status === 0 || (GATEWAY_ERRORS.includes(error.status) && !/unhealthy|learner/.test(error.reason));
 
-/** `ask` is called when the server asks for a login; it resolves when the login is done. */
+/** `ask` is called when the server asks for a login; it resolves when the login is done. login.js has the events. */
 export const session = {
   ask: null,
   get user() {
@@ -87,16 +94,16 @@ const GATEWAY_ERRORS = [502, 503, 504];
 /**
  * `lost` says why the server does not answer; it is empty while the server does. `replacements` counts
  * how often another store has answered, such as a restored one. `interruptions` counts those and the
- * ends of outages; the event "interrupted" announces each.
+ * ends of outages; the event "interrupted" announces each. `hasLeader` is what the last verdict said.
  */
-export const contact = { lost: "", interruptions: 0, replacements: 0 };
+export const contact = { lost: "", interruptions: 0, replacements: 0, hasLeader: true };
 
 /** The cluster that answered last, and the highest revision that it has reported. */
 let store = { clusterId: "", revision: 0 };
 
 function interrupted() {
   contact.interruptions += 1;
-  document.dispatchEvent(new Event("interrupted"));
+  announce("interrupted");
 }
 
 /** Notify all pages why the server does not answer; an empty text means that it does. */
@@ -104,7 +111,7 @@ function reached(why) {
   if (contact.lost === why) return;
   if (!why) interrupted();
   contact.lost = why;
-  document.dispatchEvent(new Event("contact"));
+  announce("contact");
 }
 
 /** Only such a request can prove that the store went back: others may be answered by a member that lags. */
@@ -123,18 +130,13 @@ function noteHeader(header, floor = 0) {
   interrupted();
 }
 
+const sending = (headers) => ({ headers: { ...headers, ...(token && { Authorization: token }) }, cache: "no-store", credentials: "omit" });
+
 /** Send a request. With `waits` it is sent again until there is an answer or the signal is aborted. */
 async function request(path, body, { signal, streams, waits = READS.test(path) }) {
   const headers = { "Content-Type": "application/json" };
-  if (token) headers.Authorization = token;
   if (waits && NEED_LEADER.test(path)) headers["Grpc-Metadata-Hasleader"] = "true";
-  const options = {
-    method: "POST",
-    headers,
-    body: typeof body === "string" ? body : JSON.stringify(body),
-    cache: "no-store",
-    credentials: "omit",
-  };
+  const options = { ...sending(headers), method: "POST", body: typeof body === "string" ? body : JSON.stringify(body) };
   for (let pause = PAUSE_MS; ; pause = Math.min(2 * pause, PAUSE_MAX_MS)) {
     let error;
     try {
@@ -182,17 +184,14 @@ function refusal(response, text) {
 const needsLogin = (error) => [NO_USER, NO_TOKEN, OLD_TOKEN].includes(error.reason);
 
 async function withLogin(send) {
-  const sentWith = token;
+  const [sentWith, sender] = [token, user];
   try {
     return await send();
   } catch (error) {
-    if (!needsLogin(error) || !session.ask) throw error;
-    // The user has logged in while this request was under way.
-    if (token && token !== sentWith) return withLogin(send);
-    login ??= session.ask(error.reason !== NO_USER && user !== "").finally(() => {
-      login = null;
-    });
-    await login;
+    if (!needsLogin(error)) throw error;
+    // A login may have happened while this request was under way.
+    if (!token || token === sentWith) await (login ??= session.ask().finally(() => (login = null)));
+    if (sender && user && sender !== user) throw error;
     return send();
   }
 }
@@ -229,9 +228,16 @@ export async function call(path, body = {}, options = {}) {
     const full = error.reason === NO_SPACE ? await fullPrefixes(path, body) : [];
     const names = full.map((prefix) => (prefix.length ? `"${show(prefix)}"` : "all keys"));
     if (names.length) error.message = `No room in the quota of ${names.join(" and ")}. The Cluster page shows the usage.`;
+    if (isOutOfRange(error) && body.revision) {
+      const restores = await restoresOf(body.key || body.prefix || "AA==").catch(() => []);
+      error.message = lostInRestore(restores, body.revision) ?? error.message;
+    }
     throw error;
   }
 }
+
+/** The restores of the store since its last compaction, the oldest first. The user must be allowed to read `key`, in base64. */
+export const restoresOf = async (key, signal) => (await call("timeline/history", { key, limit: 1 }, { signal }).catch(unless(isLacking, {}))).restores ?? [];
 
 /** Give each message of a stream to `receive`, until it ends or the signal is aborted. */
 export async function stream(path, requests, receive, signal) {
@@ -240,7 +246,7 @@ export async function stream(path, requests, receive, signal) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   for (;;) {
-    const { done, value } = await reader.read();
+    const { done, value } = await reader.read().catch((error) => Promise.reject(signal.aborted ? error : new Error("The connection has broken.")));
     if (done) return;
     const lines = (rest + value).split("\n");
     rest = lines.pop();
@@ -254,7 +260,7 @@ export async function stream(path, requests, receive, signal) {
 function resultOf({ result, error }, signal) {
   // Only a watch that was running: after a refused one, showing the page again would not end.
   const revoked = error ? needsLogin({ reason: error.message }) : result.cancel_reason && !result.created;
-  if (revoked && !signal?.aborted) document.dispatchEvent(new Event("revoked"));
+  if (revoked && !signal?.aborted) announce("revoked");
   if (error) throw new ApiError(error.http_code, error.code, error.message);
   noteHeader(result.header);
   return result;
@@ -314,7 +320,7 @@ export async function probeStore() {
   const overdue = setTimeout(() => contact.lost || reached(SILENT), QUICK_TIMEOUT_MS);
   try {
     if (!login) await request("cluster/member/list", {}, {});
-    else if (!(await request("auth/status", {}, {})).enabled) document.dispatchEvent(new Event("unguarded"));
+    else if (!(await request("auth/status", {}, {})).enabled) announce("unguarded");
   } catch (error) {
     // A restarted server has forgotten the token, and does not tell who it is without a new one.
     if (token && !login && needsLogin(error)) interrupted();
@@ -326,11 +332,11 @@ export async function probeStore() {
 
 /** The verdict of `pykvctl doctor`. It needs neither a leader nor a login, but tells more with one. */
 export async function verdict() {
-  const headers = token ? { Authorization: token } : {};
-  const options = { headers, cache: "no-store", credentials: "omit", signal: AbortSignal.timeout(READ_TIMEOUT_MS) };
-  const response = await fetch(new URL("../doctor", ROOT), options);
+  const response = await fetch(new URL("../doctor", ROOT), { ...sending(), signal: AbortSignal.timeout(READ_TIMEOUT_MS) });
   if (!response.ok) throw refusal(response, await response.text());
-  return response.json();
+  const report = await response.json();
+  contact.hasLeader = !report.summary.startsWith("no leader");
+  return report;
 }
 
 /** Decode a key-value pair of the API to bytes and numbers. Leases stay strings: they are 64 bits. */
@@ -362,14 +368,12 @@ export async function range(body, options) {
   };
 }
 
-/** How many keys each range holds, in one request; null where the user may not count them. */
-export async function counts(ranges, revision = 0, options) {
+/** How many keys each range holds, in few requests. */
+export async function counts(ranges, signal) {
   const found = [];
   for (let at = 0; at < ranges.length; at += 100) {
-    const success = ranges.slice(at, at + 100).map((each) => ({
-      request_range: { ...each, revision, count_only: true },
-    }));
-    const reply = await call("kv/txn", { success }, { ...options, waits: true });
+    const success = ranges.slice(at, at + 100).map((each) => ({ request_range: { ...each, count_only: true } }));
+    const reply = await call("kv/txn", { success }, { signal, waits: true });
     found.push(...reply.responses.map((each) => Number(each.response_range?.count ?? 0)));
   }
   return found;
@@ -378,15 +382,15 @@ export async function counts(ranges, revision = 0, options) {
 let plain = null;
 
 /** Whether the server is a real etcd, which does not know pykvd's own services. */
-export const isPlain = () =>
-  (plain ??= call("timeline/times", {}).then(
-    () => false,
-    (error) => {
-      if (isLacking(error)) return true;
-      plain = null;
-      throw error;
-    },
-  ));
+export const isPlain = async () => (plain ??= await call("timeline/times").then(() => false, unless(isLacking, true)));
+
+/** The time by the server's clock, in milliseconds. */
+export async function serverTime(options) {
+  const time = fromNanos((await call("timeline/times", {}, options)).now_ns);
+  if (!time) throw new Error("This server does not tell its time.");
+  skew.ms = time - Date.now();
+  return time;
+}
 
 /** As `range` with `keys_only`, for callers that need the leases. */
 export async function keysWithLeases(body, options) {
@@ -407,7 +411,7 @@ export async function times(revisions) {
   if (!revisions.length || (await isPlain())) return known;
   const reply = await call("timeline/times", { revisions });
   (reply.times_ns ?? []).forEach((time, at) => {
-    if (time !== "0") known.set(revisions[at], Number(time) / 1e6);
+    if (time !== "0") known.set(revisions[at], fromNanos(time));
   });
   return known;
 }

@@ -1,65 +1,67 @@
 // Shows the page that the URL names, and what all pages have in common.
 
-import { ApiError, contact, session } from "./api.js";
-import { arrive } from "./arrive.js";
-import { button, failure, h, replace, tell } from "./dom.js";
+import * as access from "./access.js";
+import { ApiError, contact, serverTime, session } from "./api.js";
+import { visible } from "./bytes.js";
+import * as cluster from "./cluster.js";
+import { button, h, replace, tell } from "./dom.js";
+import { signals } from "./freshness.js";
 import * as keys from "./keys.js";
-import "./login.js";
+import * as leases from "./leases.js";
+import * as load from "./load.js";
+import { logOut } from "./login.js";
 import { routeOf } from "./route.js";
 import { showVerdict } from "./verdict.js";
+import * as watch from "./watch.js";
 
-/** Name in URLs, title, module; pages other than the first are loaded when they are opened. */
-const PAGES = [
-  ["keys", "Keys", async () => keys],
-  ["watch", "Watch", () => import("./watch.js")],
-  ["leases", "Leases", () => import("./leases.js")],
-  ["cluster", "Cluster", () => import("./cluster.js")],
-  ["load", "Load", () => import("./load.js")],
-  ["access", "Access", () => import("./access.js")],
-];
+/** A page's `mount(root, signal, route, go)` shows it until the signal is aborted, and may return a function that takes the next route. */
+const PAGES = { keys, watch, leases, cluster, load, access };
 
 const main = document.querySelector("main");
-const lost = document.querySelector("#lost");
-const links = document.querySelector("header nav");
 const who = document.querySelector("#who");
+const links = Object.fromEntries(Object.keys(PAGES).map((name) => [name, h("a", { href: `#/${name}` }, name[0].toUpperCase() + name.slice(1))]));
+replace(document.querySelector("header nav"), Object.values(links));
+const nextSignal = signals();
 let current = null;
-/** The user for whom the page was begun. */
-let user = "";
 
 /** Navigate to a URL; `quiet` only changes the URL, because the page shows it already. */
 function go(address, { quiet = false } = {}) {
-  if (quiet) history.replaceState(null, "", address);
+  if (quiet) history.replaceState(history.state, "", address);
   else if (location.hash === address) show();
   else location.hash = address;
 }
 
-async function show() {
+function show() {
   const route = routeOf(location.hash);
-  const entry = PAGES.find(([name]) => name === route.page) ?? PAGES[0];
-  const [name, title, load] = entry;
-  for (const link of links.querySelectorAll("a")) {
-    if (link.dataset.page === name) link.setAttribute("aria-current", "page");
-    else link.removeAttribute("aria-current");
-  }
-  document.title = `${title} · pykvd`;
-  if (current?.name === name) {
-    current.page.update(route);
-    return;
-  }
-  current?.page.stop();
-  replace(main);
-  const own = { name, page: { update() {}, stop() {} } };
-  current = own;
-  try {
-    const module = await arrive(load);
-    if (current === own) current.page = module.mount(main, route, { go });
-  } catch (error) {
-    main.append(failure(error));
-  }
+  const name = Object.hasOwn(PAGES, route.page) ? route.page : "keys";
+  if (session.user) history.replaceState({ user: session.user }, "");
+  for (const link of Object.values(links)) link.ariaCurrent = link === links[name] ? "page" : null;
+  // Watch keeps its log only for the same prefix.
+  if (name === "watch") links.watch.href = location.hash;
+  document.title = `${links[name].text} · pykvd`;
+  if (current?.name === name) return current.update?.(route);
+  const signal = close();
+  if (contact.hasLeader) serverTime({ signal, inBackground: true, waits: false }).catch(() => {});
+  current = { name, update: PAGES[name].mount(main, signal, route, go) };
 }
 
-for (const [name, title] of PAGES) {
-  links.append(h("a", { href: `#/${name}`, "data-page": name }, title));
+/** End the page; returns the signal for the next. */
+function close() {
+  current = null;
+  replace(main);
+  return nextSignal();
+}
+
+/** Leave only the page's name in the URL. */
+function stripAddress() {
+  history.replaceState(null, "", `#/${routeOf(location.hash).page}`);
+  links.watch.href = "#/watch";
+}
+
+/** Show the URL, unless Back or a reload has brought up that of another user. */
+function navigate() {
+  if (history.state && history.state.user !== session.user) stripAddress();
+  show();
 }
 
 document.addEventListener("keydown", (event) => {
@@ -74,35 +76,40 @@ document.addEventListener("keydown", (event) => {
 
 /** Begin the page anew, with what the user may see now; its reads ask for a login if they need one. */
 function restart() {
-  current?.page.stop();
-  current = null;
-  show();
+  close();
+  navigate();
 }
 
-document.addEventListener("revoked", restart);
+document.addEventListener("revoked", () => current && restart());
 document.addEventListener("session", () => {
-  if (session.user === user) return;
-  user = session.user;
-  const leave = () => {
-    session.leave();
-    tell("");
-    document.dispatchEvent(new Event("session"));
-  };
-  replace(who, user && [h("span", {}, user), button("Log out", leave)]);
+  replace(who, session.user && [h("span", {}, visible(session.user)), button("Log out", logOut)]);
+  if (!session.user) history.replaceState(null, "");
   restart();
+});
+document.addEventListener("asking", () => {
+  close();
+  tell("");
+  if (session.user) stripAddress();
+  replace(main, h("p", { class: "sheet note" }, "Log in to see this."));
+  replace(who, button("Log in", show));
+});
+document.addEventListener("forget", () => {
+  stripAddress();
+  tell("");
+  for (const each of document.querySelectorAll("dialog")) each.close();
 });
 
 document.addEventListener("contact", () => {
-  lost.textContent = contact.lost && `${contact.lost} This page retries automatically.`;
+  document.querySelector("#lost").textContent = contact.lost && `${contact.lost} This page retries automatically.`;
 });
 
 // A read that an event or a timer began has no caller to show its refusal.
 addEventListener("unhandledrejection", (event) => {
   if (!(event.reason instanceof ApiError)) return;
   event.preventDefault();
-  tell(event.reason.message);
+  if (current) tell(event.reason.message);
 });
 
-addEventListener("hashchange", show);
+addEventListener("hashchange", navigate);
 show();
 showVerdict(document.querySelector("#verdict"));

@@ -16,19 +16,20 @@ export function toText(bytes) {
   }
 }
 
-export function toBase64(bytes) {
-  if (bytes.toBase64) return bytes.toBase64();
+export const toBase64 = (bytes) => bytes.toBase64?.() ?? btoa(toLetters(bytes));
+
+/** One character for each byte, so that patterns fit any key. */
+export function toLetters(bytes) {
   let text = "";
   for (let at = 0; at < bytes.length; at += 0x8000) {
     text += String.fromCharCode(...bytes.subarray(at, at + 0x8000));
   }
-  return btoa(text);
+  return text;
 }
 
-export function fromBase64(text = "") {
-  if (Uint8Array.fromBase64) return Uint8Array.fromBase64(text);
-  return Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
-}
+export const fromLetters = (text) => Uint8Array.from(text, (letter) => letter.charCodeAt(0));
+
+export const fromBase64 = (text = "") => Uint8Array.fromBase64?.(text) ?? fromLetters(atob(text));
 
 export function compare(a, b) {
   const length = Math.min(a.length, b.length);
@@ -77,60 +78,34 @@ export const after = (key) => concat(key, new Uint8Array(1));
 
 const hex = (byte) => byte.toString(16).padStart(2, "0");
 
-const UNSEEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]|^\p{Zs}+|(?<!\p{Zs})\p{Zs}+$/gu;
+const UNSEEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]|^\p{Zs}+|(?<!\p{Zs})\p{Zs}+$|\\(?=x[0-9a-f]{2})/giu;
 const escaped = (text) => Array.from(fromText(text), (byte) => `\\x${hex(byte)}`).join("");
 
-/** A key as people read it: unprintable bytes, and spaces at its ends, are shown as \xNN. */
-export function show(bytes) {
-  const text = toText(bytes);
-  // Of other bytes only ASCII is text.
-  return (text ?? Array.from(bytes, (byte) => (byte < 0x80 ? String.fromCharCode(byte) : `\\x${hex(byte)}`)).join("")).replace(UNSEEN, escaped);
-}
+/** A text as people read it: unprintable characters, spaces at its ends, and a backslash before xNN are shown as \xNN. */
+export const visible = (text = "") => text.replace(UNSEEN, escaped);
 
-/** The bytes of a text in which \xNN stands for a byte. */
-export const fromShown = (text) =>
-  concat(...text.split(/\\x([0-9a-f]{2})/i).map((part, at) => (at % 2 ? Uint8Array.of(parseInt(part, 16)) : fromText(part))));
+/** As `visible`, for a key. If that is not UTF-8, only ASCII is text. */
+export const show = (bytes) =>
+  toText(bytes)?.replace(UNSEEN, escaped) ??
+  toLetters(bytes).replace(/[^ -~]|^ | $|\\(?=x[0-9a-f]{2})/gi, (letter) => `\\x${hex(letter.charCodeAt(0))}`);
 
-/**
- * A key for a field of one line, which would drop its line ends: `{text, read}`. `read` gives the bytes
- * of the edited text. Only if the key has unprintable bytes does \xNN stand for a byte there.
- */
-export function typable(key) {
-  if (show(key) === toText(key)) return { text: show(key), read: fromText };
-  // The key's own backslashes must not be read as the start of \xNN.
-  const backslash = 0x5c;
-  const bytes = Array.from(key).flatMap((byte) => (byte === backslash ? [...fromText("\\x5c")] : byte));
-  return { text: show(Uint8Array.from(bytes)), read: fromShown };
-}
+/** The bytes of a text in which each match of `escape` has the two digits of a byte. */
+const decoded = (text, escape) => concat(...text.split(escape).map((part, at) => (at % 2 ? Uint8Array.of(parseInt(part, 16)) : fromText(part))));
 
-const PLAIN = /[A-Za-z0-9\-._~/:@!$'()*+,;=]/;
+/** The inverse of `show`, by which every field reads a key. */
+export const fromShown = (text) => decoded(text, /\\x([0-9a-f]{2})/i);
 
 /** Encode any bytes as a part of a URL. */
-export const toAddress = (bytes) =>
-  Array.from(bytes, (byte) => {
-    const character = String.fromCharCode(byte);
-    return PLAIN.test(character) ? character : `%${hex(byte).toUpperCase()}`;
-  }).join("");
+export const toAddress = (bytes) => toLetters(bytes).replace(/[^\w\-.~/:@!$'()*+,;=]/g, (letter) => `%${hex(letter.charCodeAt(0)).toUpperCase()}`);
 
-export function fromAddress(text) {
-  const parts = [];
-  for (const [piece] of text.matchAll(/%[0-9a-fA-F]{2}|[^%]+|%/g)) {
-    const escaped = piece.length === 3 && piece[0] === "%";
-    parts.push(escaped ? Uint8Array.of(parseInt(piece.slice(1), 16)) : fromText(piece));
-  }
-  return concat(...parts);
-}
+export const fromAddress = (text) => decoded(text, /%([0-9a-f]{2})/i);
 
 /** Lines of sixteen bytes: position, hexadecimal, characters. */
 export function hexDump(bytes, start = 0) {
   const lines = [];
   for (let at = 0; at < bytes.length; at += 16) {
-    const row = Array.from(bytes.subarray(at, at + 16));
-    const digits = row.map(hex).join(" ").padEnd(47);
-    const characters = row
-      .map((byte) => (byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : "."))
-      .join("");
-    lines.push(`${(start + at).toString(16).padStart(8, "0")}  ${digits}  ${characters}`);
+    const row = bytes.subarray(at, at + 16);
+    lines.push(`${(start + at).toString(16).padStart(8, "0")}  ${toHex(row).padEnd(47)}  ${toLetters(row).replace(/[^ -~]/g, ".")}`);
   }
   return lines.join("\n");
 }

@@ -1,18 +1,20 @@
 // Changes of many keys: they are shown first, and written in transactions that do nothing if a key
 // is no longer as it was shown.
 //
-// A plan is `{steps, revision, ranges, notes, check}`. A step is `{key, old, value, lease, from}`: `old` is
+// A plan is `{steps, revision, ranges, notes, notice, left, check}`. A step is `{key, old, value, lease, from}`: `old` is
 // the pair that `key` has now, if any; `value` is null for a deletion; `from` is the pair that is
-// deleted in the same transaction, for a rename. No key in `ranges` may be newer than `revision`.
-// `check()` runs after the last step, and resolves to a text about what is left undone, if anything is.
+// deleted in the same transaction, for a rename. A deletion `follows` if no other key lies between it and
+// the deletion before it. No key in `ranges` may be newer than `revision`.
+// `left` shows what the plan leaves out. `check()` runs after the last step, and resolves to a text about what is left undone, if anything is.
 
 import { act, paragraphs } from "./act.js";
 import { between, call, isSamePair, isTooLarge, isUncertain, pair } from "./api.js";
-import { show, toBase64 } from "./bytes.js";
-import { h, note, replace } from "./dom.js";
+import { after, equal, show, toBase64 } from "./bytes.js";
+import { button, h, note, replace } from "./dom.js";
 import { ChangedError, deleting, putting, unchanged } from "./edit.js";
 import { count, counted, size } from "./format.js";
-import { pager } from "./list.js";
+import { names, pager } from "./list.js";
+import { readKeys } from "./scan.js";
 import { pairDiff } from "./value.js";
 
 const LISTED = 100;
@@ -22,12 +24,17 @@ const BYTES = 1024 * 1024;
 
 const kindOf = ({ old, value }) => (value === null ? "removed" : old ? "changed" : "added");
 
-const guards = ({ key, old, from }) => [unchanged(key, old?.modified ?? 0), ...(from ? [unchanged(from.key, from.modified)] : [])];
+const operations = ({ key, end, value, lease = "0", from }) => [value === null ? deleting(key, end) : putting(key, value, { lease }), ...(from ? [deleting(from.key)] : [])];
 
-const operations = ({ key, value, lease = "0", from }) => [
-  value === null ? deleting(key) : putting(key, value, { lease }),
-  ...(from ? [deleting(from.key)] : []),
-];
+/** Join deletions that follow each other into one step with an `end`, so that thousands are one revision and can be restored as one. */
+function joined(steps) {
+  const found = [];
+  for (const step of steps) {
+    const last = step.follows && found.pop();
+    found.push(last ? { ...last, end: after(step.key), keys: last.keys + 1 } : { ...step, keys: 1 });
+  }
+  return found;
+}
 
 /** The pairs that a step overwrites or deletes. */
 const destroyed = ({ old, from }) => [old, from].filter(Boolean);
@@ -50,12 +57,14 @@ function batch(steps, at, most) {
  * Send the steps in transactions, and yield how many are done. Unless `writes`, the transactions read the
  * values that would be destroyed instead: a restored store may have other ones at the same revisions.
  */
-export async function* send({ steps, revision, ranges = [] }, writes) {
-  const untouched = ranges.map((bounds) => ({ ...between(...bounds), target: "MOD", result: "LESS", mod_revision: revision + 1 }));
-  for (let [at, most] = [0, OPERATIONS]; at < steps.length; ) {
+export async function* send({ steps: all, revision, ranges = [] }, writes) {
+  const steps = writes ? joined(all) : all;
+  const untouched = (bounds) => ({ ...between(...bounds), target: "MOD", result: "LESS", mod_revision: revision + 1 });
+  const guards = ({ key, end, old, from }) => [end ? untouched([key, end]) : unchanged(key, old?.modified ?? 0), ...(from ? [unchanged(from.key, from.modified)] : [])];
+  for (let [at, done, most] = [0, 0, OPERATIONS]; at < steps.length; ) {
     const some = batch(steps, at, most);
     // After the first transaction our own writes may lie in the ranges.
-    const compare = [...some.flatMap(guards), ...(at ? [] : untouched)];
+    const compare = [...some.flatMap(guards), ...(at ? [] : ranges.map(untouched))];
     const expected = writes ? [] : some.flatMap(destroyed);
     let reply;
     try {
@@ -68,7 +77,8 @@ export async function* send({ steps, revision, ranges = [] }, writes) {
     const isAsShown = (shown, index) => isSamePair(shown, pair(reply.responses[index].response_range.kvs[0]));
     if (!reply.succeeded || !expected.every(isAsShown)) throw new ChangedError("Another client has changed some of these keys.");
     at += some.length;
-    yield at;
+    for (const { keys = 1 } of some) done += keys;
+    yield done;
   }
 }
 
@@ -95,7 +105,8 @@ function summary({ steps, notes = [] }) {
   const pages = pager("change", LISTED, draw);
   draw();
   const leased = changed.filter(({ old, lease }) => old.lease !== lease).length;
-  const split = batch(steps, 0, OPERATIONS).length < steps.length;
+  const sent = joined(steps);
+  const split = batch(sent, 0, OPERATIONS).length < sent.length;
   return [
     h("p", { class: "answer" }, numbers.filter(([some]) => some.length).map(([some, word]) => `${counted(some.length, "key")} will be ${word}.`).join(" ")),
     note([...notes, leased && `The lease of ${counted(leased, "overwritten key")} changes too.`, split && "This takes several transactions; other clients see the intermediate states."].filter(Boolean).join(" ")),
@@ -104,19 +115,42 @@ function summary({ steps, notes = [] }) {
   ];
 }
 
+/** What a plan does, as in "Import 2 keys and delete 3 keys". */
+function label(action, steps) {
+  const { removed = [] } = Object.groupBy(steps, kindOf);
+  const written = steps.length - removed.length;
+  return [written && `${action} ${counted(written, "key")}`, removed.length && `${written ? "delete" : "Delete"} ${counted(removed.length, "key")}`].filter(Boolean).join(" and ");
+}
+
+/** The plan that takes written steps back. It leaves out, and names, the keys that have changed since. */
+async function undoing(written, signal) {
+  const nows = await readKeys(written.flatMap(({ key, from }) => [{ key }, { key: from?.key ?? key }]), { signal });
+  const [steps, left] = [[], []];
+  for (const [at, { key, old, value, from }] of written.entries()) {
+    const [now, source] = nows.slice(2 * at, 2 * at + 2);
+    const isAsWritten = (now && value ? equal(now.value, value) : !now && !value) && !(from && source);
+    if (!isAsWritten) left.push(key);
+    else steps.push(...(from ? [{ key: from.key, value, lease: now.lease }] : []), { key, old: now, value: old?.value ?? null, lease: old?.lease });
+  }
+  return { steps, left: names("Left out, because they have changed since:", left) };
+}
+
 /**
- * A dialog that asks for `fields`, shows the plan that `prepare(signal)` makes of them, and writes it.
+ * A dialog that asks for `fields`, if any, shows the plan that `prepare(signal)` makes of them, and writes it.
  * Resolves to whether the plan was written in full.
  */
 export function change(title, fields, action, prepare) {
   const form = { content: fields, action: "Review", read: review };
+  const back = fields && form;
+  /** The steps that were written, also by attempts that have stopped. */
+  let written = [];
 
   async function review({ signal }) {
     const plan = await prepare(signal);
-    const { steps, notes = [] } = plan;
-    if (!steps.length) return { content: paragraphs(["Nothing would change.", ...notes.filter(Boolean)].join(" ")), back: form };
+    const { steps, notes = [], left, notice } = plan;
+    if (!steps.length) return { content: [paragraphs(["Nothing would change.", ...notes.filter(Boolean)].join(" ")), left], back, notice };
     const kind = steps.some((step) => step.old) ? "danger" : "primary";
-    return { content: summary(plan), back: form, action: `${action} ${counted(steps.length, "key")}`, kind, write: (context) => write(plan, context) };
+    return { content: [summary(plan), left], back, notice, action: label(action, steps), kind, write: (context) => write(plan, context) };
   }
 
   async function write(plan, { signal, say }) {
@@ -135,9 +169,13 @@ export function change(title, fields, action, prepare) {
       if (isUncertain(error)) return { ...form, notice: `${error.message} ${count(done)} of ${total} are confirmed; more may be written. Review shows what is left.` };
       if (!(error instanceof ChangedError)) return { ...form, notice: signal.aborted ? progress : `${progress} ${error.message}` };
       return { ...(await review({ signal }).catch(() => form)), notice: `${error.message} ${progress} Review the changes again.` };
+    } finally {
+      written = written.concat(plan.steps.slice(0, done));
     }
+    const outcome = `${label(action, plan.steps)}: done.`;
     const left = await plan.check?.();
-    return left ? { content: paragraphs(`${action}: ${total} done.`), notice: left } : { done: `${action}: ${total} done.` };
+    const undo = () => change(`Undo: ${title}`, null, "Restore", (signal) => undoing(written, signal));
+    return left ? { content: paragraphs(outcome), notice: left } : { done: outcome, offer: fields && button("Undo …", undo) };
   }
 
   return act(title, form, { wide: true });

@@ -1,13 +1,13 @@
 // The cluster page: members and their health, the last hour's statistics, and maintenance.
 
-import { call, isFinal, isLacking, session } from "./api.js";
-import { button, failure, h, icon, note, replace } from "./dom.js";
-import { count, hex, hour, seconds, size, time } from "./format.js";
+import { call, isFinal, isLacking, QUICK_TIMEOUT_MS, session, unless } from "./api.js";
+import { actions, button, facts, failure, h, icon, note, once, replace, sheet } from "./dom.js";
+import { count, fromNanos, hex, hour, seconds, size, time } from "./format.js";
 import { View } from "./freshness.js";
 import { refill } from "./list.js";
 import * as maintenance from "./maintenance.js";
-import { advice, consoleOf, members } from "./members.js";
-import { permissions } from "./permissions.js";
+import { advice, consoleOf, farewell, members } from "./members.js";
+import { lastPermissions, permissions } from "./permissions.js";
 import { plot } from "./plot.js";
 import { drawQuotas } from "./quotas.js";
 
@@ -15,46 +15,34 @@ const LOOK_MS = 3000;
 const PLOT_MS = 10000;
 const LINES = 100;
 
-export function mount(root) {
-  const controller = new AbortController();
-  const { signal } = controller;
+export function mount(root, signal) {
   const summary = note("…");
-  const alarms = h("div", {});
+  const alarms = h("div");
   const table = h("div", { class: "cards" });
-  const quotas = h("div", {});
+  const quotas = h("div");
   const plots = h("div", { class: "plots" });
   const log = h("ul", { class: "links log" });
-  const tools = h("div", { class: "actions" });
+  const tools = actions();
   let drawn = 0;
-  replace(
-    root,
-    h(
-      "div",
-      { class: "sheet" },
-      h("h1", {}, "Cluster"),
-      summary,
-      alarms,
-      h("h2", {}, "Members"),
-      table,
-      tools,
-      h("h2", {}, "Quotas"),
-      quotas,
-      h("h2", {}, "The last hour"),
-      plots,
-      h("h2", {}, "Cluster events"),
-      log,
-    ),
-  );
+  /** The members as they were seen last, and the ID of this page's member once that is removed. */
+  let [seen, removed] = [null, null];
+  sheet(root, "Cluster", summary, alarms, h("h2", {}, "Members"), table, tools, h("h2", {}, "Quotas"), quotas, h("h2", {}, "The last hour"), plots, h("h2", {}, "Cluster events"), log);
 
   const view = new View({ signal, read, fail, everyMs: LOOK_MS, afterWrites: true });
+  const readQuotas = once((admin) => drawQuotas(quotas, admin, signal));
   document.addEventListener("interrupted", () => (drawn = 0), { signal });
 
   async function read(attempt) {
-    const [found, allowed] = await Promise.all([members(attempt), permissions()]);
-    draw(found, allowed.root);
-    // Not awaited: without a majority these calls get no answer, and the page must still show.
-    call("maintenance/alarm", {}, { signal }).then((reply) => refill(alarms, advice(reply.alarms ?? [], found, allowed.root)), () => {});
-    drawQuotas(quotas, allowed.root, signal);
+    const found = await members(attempt);
+    const own = found.members.find(({ member }) => member.ID === found.header.member_id);
+    if (!own || own.member.ID === removed) return showRemoval(found.header.member_id, seen ?? found.members);
+    seen = found.members;
+    // Rights and quotas can be read only with a quorum, and the page must show without one.
+    const isLed = Boolean(own.status?.leader);
+    const { root: admin } = isLed ? await permissions({ waits: false, signal: AbortSignal.timeout(QUICK_TIMEOUT_MS) }).catch(lastPermissions) : lastPermissions();
+    if (own.member.ID === removed) return;
+    draw(found, admin);
+    if (isLed) readQuotas(admin);
     await listen(attempt);
     if (Date.now() - drawn >= PLOT_MS) {
       await recent(attempt);
@@ -62,9 +50,19 @@ export function mount(root) {
     }
   }
 
+  function empty() {
+    for (const part of [summary, table, tools, quotas, plots, log]) replace(part);
+  }
+
   function fail(error) {
     replace(alarms, failure(error));
-    if (isFinal(error)) for (const part of [summary, table, tools, quotas, plots, log]) replace(part);
+    if (isFinal(error)) empty();
+  }
+
+  function showRemoval(id, all) {
+    removed = id;
+    empty();
+    refill(alarms, farewell(all.filter(({ member }) => member.ID !== id)));
   }
 
   function draw(found, admin) {
@@ -75,7 +73,10 @@ export function mount(root) {
     const name = (id) => all.find(({ member }) => member.ID === id)?.member.name || hex(id);
     const furthest = Math.max(0, ...known.map((status) => Number(status.raftIndex)));
     refill(summary, `Cluster ID ${hex(found.header.cluster_id)} · ${leader ? `leader: ${name(leader)}` : "no leader, so nothing can be written"}`);
-    refill(table, all.map((each) => card(each, { here, leader, furthest, admin, whole: found.whole })));
+    refill(alarms, advice(found, admin));
+    // A removed member may stop before the page has asked it again.
+    const remove = async (member) => (await maintenance.remove(member, member.ID === here)) && member.ID === here && showRemoval(here, all);
+    refill(table, all.map((each) => card(each, { here, leader, furthest, admin, remove, whole: found.whole })));
     refill(
       tools,
       button("Add a member …", maintenance.add, { symbol: "plus", disabled: !admin }),
@@ -88,15 +89,9 @@ export function mount(root) {
 
   /** The lines of all members' logs about elections and each other, the newest first. */
   async function listen(attempt) {
-    let reply;
-    try {
-      reply = await call("overview/log", { limit: LINES }, { signal: attempt });
-    } catch (error) {
-      if (!isLacking(error)) throw error;
-      replace(log, h("li", { class: "note" }, "Only pykvd provides the logs of its members."));
-      return;
-    }
-    const lines = (reply.lines ?? []).toReversed().map((each) => ({ ...each, time: Number(each.time_ns) / 1e6 }));
+    const reply = await call("overview/log", { limit: LINES }, { signal: attempt }).catch(unless(isLacking));
+    if (!reply) return replace(log, h("li", { class: "note" }, "Only pykvd provides the logs of its members."));
+    const lines = (reply.lines ?? []).toReversed().map((each) => ({ ...each, time: fromNanos(each.time_ns) }));
     refill(
       log,
       (reply.silent ?? []).map((name) => h("li", { class: "note" }, `${name} is not responding`)),
@@ -106,24 +101,15 @@ export function mount(root) {
   }
 
   async function recent(attempt) {
-    let reply;
-    try {
-      reply = await call("overview/recent", {}, { signal: attempt });
-    } catch (error) {
-      if (!isLacking(error)) throw error;
-      replace(plots, note("This server keeps no metrics of the last hour; pykvd does. See its /metrics."));
-      return;
-    }
+    const reply = await call("overview/recent", {}, { signal: attempt }).catch(unless(isLacking));
+    if (!reply) return replace(plots, note("This server keeps no metrics of the last hour; pykvd does. See its /metrics."));
     const samples = (reply.samples ?? []).slice(1);
     const elections = (reply.elections ?? []).map((each) => ({
-      time: Number(each.time_ns) / 1e6,
+      time: fromNanos(each.time_ns),
       text: each.leader ? `${each.name || hex(each.leader)} was elected in term ${each.term}` : `the leader was lost in term ${each.term ?? 0}`,
     }));
-    if (samples.length < 2) {
-      replace(plots, note("The metrics begin half a minute after the member starts."));
-      return;
-    }
-    const moments = samples.map((each) => Number(each.time_ns) / 1e6);
+    if (samples.length < 2) return replace(plots, note("The metrics begin half a minute after the member starts."));
+    const moments = samples.map((each) => fromNanos(each.time_ns));
     const step = Number(reply.step_seconds);
     const of = (kind, field, scale) => samples.map((each) => Number(each[kind]?.[field] ?? 0) * scale);
     // An interval without requests has no latency.
@@ -146,7 +132,6 @@ export function mount(root) {
   }
 
   view.refresh();
-  return { update() {}, stop: () => controller.abort() };
 }
 
 /** The agreed feature level, and the one that the member could apply if that is higher. */
@@ -154,7 +139,7 @@ function featureLevel({ level, highest_level: highest, holds_level: holds }) {
   return `${level}${highest > level ? ` of ${highest}` : ""}${holds ? ", held" : ""}`;
 }
 
-function card({ member, status, version, build, error, ...levels }, { here, leader, furthest, admin, whole }) {
+function card({ member, status, version, build, error, ...more }, { here, leader, furthest, admin, remove, whole }) {
   const leads = member.ID === leader;
   const role = leads ? "leader" : member.isLearner ? "learner (non-voting)" : "follower";
   // Followers of a real etcd do not forward this request to the leader.
@@ -173,24 +158,22 @@ function card({ member, status, version, build, error, ...levels }, { here, lead
     down ? h("p", { class: "state" }, icon("warning"), "Down: not responding") : h("p", { class: leads ? "role leads" : "role" }, role),
     status
       ? [
-          h("dl", { class: "facts" }, [
+          facts([
             ["Version", version ? `pykvd ${version}${build ? `, ${build}` : ""}` : status.version],
-            ...(levels.level ? [["Feature level", featureLevel(levels)]] : []),
+            more.level && ["Feature level", featureLevel(more)],
             ["Lag", `${count(lag)} ${lag === 1 ? "entry" : "entries"}`],
             ["Database size", quota ? `${size(used)} of ${size(quota)}` : size(used)],
             ["Free in file", size(Math.max(0, used - Number(status.dbSizeInUse ?? 0)))],
-          ].map(([term, value]) => h("div", {}, h("dt", {}, term), h("dd", {}, value)))),
+          ]),
           quota > 0 && h("meter", { min: 0, max: quota, high: quota * 0.8, value: used, "aria-label": "Quota usage" }),
         ]
       : note(isAwaited ? "Not started yet, so it is not responding." : whole ? error : "Only pykvd reports the state of the other members."),
     note((member.peerURLs ?? []).join(", ")),
-    h(
-      "div",
-      { class: "actions" },
-      whole && status && member.ID !== here && consoleOf(member),
+    actions(
+      member.ID !== here && consoleOf(more),
       admin && member.isLearner && button("Promote …", () => maintenance.promote(member)),
       admin && leader && !member.isLearner && !leads && (status || !whole) && button("Make leader …", () => maintenance.lead(member), deaf && { disabled: true, title: "In etcd only the leader can transfer leadership: open its console" }),
-      admin && button("Remove …", () => maintenance.remove(member, member.ID === here)),
+      admin && button("Remove …", () => remove(member)),
     ),
   );
 }

@@ -16,17 +16,11 @@ const PAGE = 1000;
 /** How many keys' values are compared at a time. */
 const VALUES = 100;
 
-/** Merge two lists of pairs in the order of keys into `[kind, key]`. A key that was written again counts as changed. */
+/** `[kind, key]` for two lists of pairs, in the order of keys. A key that was written again counts as changed. */
 function differences(old, now) {
-  const found = [];
-  let [a, b] = [0, 0];
-  while (a < old.length || b < now.length) {
-    const order = a >= old.length ? 1 : b >= now.length ? -1 : compare(old[a].key, now[b].key);
-    if (order < 0) found.push(["removed", old[a++].key]);
-    else if (order > 0) found.push(["added", now[b++].key]);
-    else if (old[a++].modified !== now[b++].modified) found.push(["changed", now[b - 1].key]);
-  }
-  return found;
+  const kindOf = ([one, other]) => (other ? one.modified !== other.modified && "changed" : old.includes(one) ? "removed" : "added");
+  const byKey = Map.groupBy([...old, ...now].sort((a, b) => compare(a.key, b.key)), ({ key }) => toBase64(key));
+  return [...byKey.values()].map((pairs) => [kindOf(pairs), pairs[0].key]).filter(([kind]) => kind);
 }
 
 /** Leave out the keys that were written again with the same value. */
@@ -78,7 +72,7 @@ export function showComparison(root, prefix, { from, to, signal, query }) {
   };
 
   function item(kind, key) {
-    const box = h("div", {});
+    const box = h("div");
     const details = h(
       "details",
       { ontoggle: () => details.open && !box.firstChild && open(key, box).catch((error) => replace(box, failure(error))) },

@@ -1,25 +1,25 @@
 // The deleted keys of a folder, by deletion, and restoring them.
 
 import { act, field, paragraphs } from "./act.js";
-import { below, call, isLacking } from "./api.js";
+import { below, call, isLacking, streamWatch } from "./api.js";
 import { equal, fromBase64, show } from "./bytes.js";
 import { send } from "./changes.js";
 import { button, failure, h, note, replace, since, statusLine } from "./dom.js";
 import { ChangedError } from "./edit.js";
-import { count, counted, time } from "./format.js";
-import { pager, some } from "./list.js";
+import { count, counted, fromNanos, time } from "./format.js";
+import { names, pager } from "./list.js";
 import { isContender } from "./recipes.js";
 import { addressOf } from "./route.js";
 import { readKeys } from "./scan.js";
 
 const ROWS = 200;
-/** How many deletions can be chosen: the largest. */
-const DELETIONS = 100;
+/** So many of the newest deletions can be chosen, and as many of the largest. */
+const DELETIONS = 50;
 /** How many keys are read and then restored together, so that a folder of any size fits into memory. */
 const TOGETHER = 500;
 
-/** Restore `{key, revision}`s, and report those that stay as they are. With `areTicked`, also those that a lease has ended. */
-async function restore(deleted, areTicked, { signal, say }) {
+/** Restore `{key, revision}`s, and name those that stay as they are. With `areTicked`, also restore those that a lease has ended. */
+async function restore(deleted, areTicked, changed, { signal, say }) {
   const leases = new Map([["0", true]]);
   const [existing, leased] = [[], []];
   let restored = 0;
@@ -40,8 +40,8 @@ async function restore(deleted, areTicked, { signal, say }) {
       const { back = [], taken = [], missing = [], ended = [] } = Object.groupBy(olds, fateOf);
       const steps = missing.map(({ key, value, lease }) => ({ key, value, lease: leases.get(lease) ? lease : "0" }));
       for await (const _ of send({ steps }, true)) signal.throwIfAborted();
-      existing.push(...taken.map(({ key }) => show(key)));
-      leased.push(...ended.map(({ key }) => show(key)));
+      existing.push(...taken.map(({ key }) => key));
+      leased.push(...ended.map(({ key }) => key));
       restored += back.length + missing.length;
       at += TOGETHER;
     } catch (error) {
@@ -51,15 +51,11 @@ async function restore(deleted, areTicked, { signal, say }) {
     }
   }
   const done = `${counted(restored, "key")} restored.`;
-  if (restored === deleted.length) return { done };
-  return {
-    content: paragraphs(
-      done,
-      existing.length && `Another client has created these again, and they keep its value: ${some(existing)}.`,
-      leased.length && `These belonged to a lock or to a lease that has ended; tick them to restore them anyway: ${some(leased)}.`,
-    ),
-  };
+  const left = [leftOut([...changed, ...existing]), names("These belonged to a lock or to a lease that has ended; tick them to restore them anyway:", leased)];
+  return left.some(Boolean) ? { content: [paragraphs(done), left] } : { done };
 }
+
+const leftOut = (keys) => names("Left out, because they were written again after the deletion:", keys);
 
 /** All deleted keys below `prefix` that are not compacted, the newest first. Keys stay in base64, which is smaller. */
 async function readDeleted(prefix, signal, onProgress) {
@@ -67,11 +63,26 @@ async function readDeleted(prefix, signal, onProgress) {
   const { key: start, range_end } = below(prefix);
   for (let next = start; next; ) {
     const reply = await call("timeline/deleted", { key: next, range_end }, { signal });
-    for (const { key, revision, time_ns } of reply.keys ?? []) found.push({ key, revision: Number(revision), when: Number(time_ns ?? 0) / 1e6 });
+    for (const { key, revision, time_ns } of reply.keys ?? []) found.push({ key, revision: Number(revision), when: fromNanos(time_ns) });
     onProgress(found.length);
     next = reply.next;
   }
   return found.sort((a, b) => b.revision - a.revision);
+}
+
+/** All keys that a revision has deleted below `prefix`, in base64. `readDeleted` lacks those that were written again. */
+async function deletedAt(prefix, revision, signal) {
+  const finished = new AbortController();
+  let found;
+  const receive = ({ events, canceled }) => {
+    // A watch never splits the events of one revision.
+    found ??= events?.filter(({ kv }) => Number(kv.mod_revision) === revision).map(({ kv }) => kv.key);
+    if (found || canceled) finished.abort();
+  };
+  const request = { create_request: { ...below(prefix), start_revision: revision, filters: ["NOPUT"] } };
+  await streamWatch([request], receive, AbortSignal.any([signal, finished.signal])).catch((error) => finished.signal.aborted || Promise.reject(error));
+  if (!found) throw new Error("The deletion could not be read; it may be compacted.");
+  return found;
 }
 
 /** List the deleted keys below `prefix`, to restore a whole deletion or the ticked keys. */
@@ -89,25 +100,27 @@ export async function showDeleted(root, prefix, { signal, query }) {
   state.textContent = all.length ? "They can be restored until their history is compacted. A ticked key whose lease has ended comes back without one." : "No restorable keys.";
   if (!all.length) return;
 
-  const deletions = [...Map.groupBy(all, ({ revision }) => revision).values()]
-    .filter((keys) => keys.length > 1)
-    .sort((a, b) => b.length - a.length)
-    .slice(0, DELETIONS)
-    .sort(([a], [b]) => b.revision - a.revision);
-  const describe = (keys) => `${counted(keys.length, "key")} at revision ${keys[0].revision}${keys[0].when ? `, ${time(keys[0].when)}` : ""}`;
-  const choice = h("select", { onchange: choose }, deletions.map((keys) => h("option", {}, describe(keys))), h("option", {}, `all deletions, ${counted(all.length, "key")}`));
+  const newest = [...Map.groupBy(all, ({ revision }) => revision).values()];
+  const largest = new Set(newest.toSorted((a, b) => b.length - a.length).slice(0, DELETIONS));
+  const deletions = newest.filter((keys, at) => at < DELETIONS || largest.has(keys));
+  const describe = ([{ revision, when }]) => `${when ? `${time(when)}, ` : ""}revision ${revision}`;
+  const option = (text, keys) => h("option", {}, `${text}: ${counted(keys.length, "key")} missing`);
+  const choice = h("select", { onchange: choose }, deletions.map((keys) => option(describe(keys), keys)), option("all deletions", all));
   const listed = () => deletions[choice.selectedIndex] ?? all;
   const ticked = new Set();
   const list = h("ul", { class: "links choices" });
   const pages = pager("key", ROWS, draw);
   const allShown = h("input", { type: "checkbox", onchange: () => tick(pages.page(listed()), allShown.checked) });
-  const whole = button("Restore this deletion …", restoreDeletion, { kind: "primary", symbol: "refresh" });
-  const chosen = button("Restore", () => act("Restore", { action: "Try again", write: (context) => restore([...ticked], true, context) }));
+  const whole = button("Restore this deletion …", () => act("Restore this deletion?", { action: "Try again", read: review }), { kind: "primary", symbol: "refresh" });
+  const chosen = button("Restore", () => act("Restore", { action: "Try again", write: (context) => restore([...ticked], true, [], context) }));
 
-  function restoreDeletion() {
+  async function review({ signal }) {
     const keys = listed();
-    const content = paragraphs(`This restores the ${describe(keys)}, with the values and leases that they had.`, "It overwrites nothing, and leaves out the keys of locks and of leases that have ended.");
-    return act("Restore this deletion?", { content, action: `Restore ${counted(keys.length, "key")}`, write: (context) => restore(keys, false, context) });
+    const deleted = await deletedAt(prefix, keys[0].revision, signal);
+    const missing = new Set(keys.map(({ key }) => key));
+    const changed = deleted.filter((key) => !missing.has(key)).map(fromBase64);
+    const texts = [`The deletion of ${describe(keys)} has ${counted(deleted.length, "key")}.`, "Keys come back with their values and leases. This overwrites nothing, and leaves out the keys of locks and of leases that have ended."];
+    return { content: [paragraphs(...texts), leftOut(changed)], action: `Restore ${counted(keys.length, "key")}`, write: (context) => restore(keys, false, changed, context) };
   }
 
   function choose() {
@@ -142,6 +155,6 @@ export async function showDeleted(root, prefix, { signal, query }) {
     tick([]);
   }
 
-  replace(root, title, state, deletions.length > 0 && h("div", { class: "line" }, field("Deletion ", choice), whole), h("div", { class: "line" }, h("label", {}, allShown, " All shown"), chosen, pages.element), list);
+  replace(root, title, state, h("div", { class: "line" }, field("Deletion ", choice), whole), h("div", { class: "line" }, h("label", {}, allShown, " All shown"), chosen, pages.element), list);
   draw();
 }

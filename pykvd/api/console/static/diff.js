@@ -27,69 +27,40 @@ export function lines(a, b) {
 }
 
 function middle(a, b) {
-  const trace = [];
-  let reach = new Map([[1, 0]]);
-  for (let edits = 0; edits <= Math.min(a.length + b.length, EDITS_MAX); edits += 1) {
-    trace.push(new Map(reach));
+  /** The path that reaches furthest on each diagonal `k = x - y`, as a linked list of steps. */
+  const furthest = new Map([[1, { x: 0 }]]);
+  for (let edits = 0; edits <= EDITS_MAX; edits += 1) {
     for (let k = -edits; k <= edits; k += 2) {
-      const down = k === -edits || (k !== edits && (reach.get(k - 1) ?? -1) < (reach.get(k + 1) ?? -1));
-      let x = down ? reach.get(k + 1) : reach.get(k - 1) + 1;
-      while (x < a.length && x - k < b.length && a[x] === b[x - k]) x += 1;
-      reach.set(k, x);
-      if (x >= a.length && x - k >= b.length) return back(a, b, trace);
+      const adds = k === -edits || (k !== edits && furthest.get(k - 1).x < furthest.get(k + 1).x);
+      let path = furthest.get(adds ? k + 1 : k - 1);
+      const extend = (x, sign, line) => (path = { x, step: [sign, line], before: path });
+      if (!adds) extend(path.x + 1, "-", a[path.x]);
+      else if (edits) extend(path.x, "+", b[path.x - k - 1]);
+      while (path.x < a.length && a[path.x] === b[path.x - k]) extend(path.x + 1, " ", a[path.x]);
+      furthest.set(k, path);
+      if (path.x < a.length || path.x - k < b.length) continue;
+      const steps = [];
+      for (; path.step; path = path.before) steps.push(path.step);
+      return steps.reverse();
     }
   }
   // Too different to be worth the time.
   return [...a.map((line) => ["-", line]), ...b.map((line) => ["+", line])];
 }
 
-function back(a, b, trace) {
-  const steps = [];
-  let x = a.length;
-  let y = b.length;
-  for (let edits = trace.length - 1; edits >= 0; edits -= 1) {
-    const reach = trace[edits];
-    const k = x - y;
-    const down = k === -edits || (k !== edits && (reach.get(k - 1) ?? -1) < (reach.get(k + 1) ?? -1));
-    const before = down ? k + 1 : k - 1;
-    const fromX = reach.get(before) ?? 0;
-    const fromY = fromX - before;
-    while (x > fromX && y > fromY && x > 0 && y > 0) {
-      x -= 1;
-      y -= 1;
-      steps.push([" ", a[x]]);
-    }
-    if (edits === 0) break;
-    if (down) steps.push(["+", b[--y]]);
-    else steps.push(["-", a[--x]]);
-  }
-  return steps.reverse();
-}
-
 /** Rows of both sides, `[[number, line, sign], [number, line, sign]]`; null for long equal parts. */
 function rows(steps) {
   const found = [];
-  let left = 0;
-  let right = 0;
-  let removed = [];
-  let added = [];
+  let [left, right, removed, added] = [0, 0, [], []];
   const settle = () => {
-    for (let at = 0; at < Math.max(removed.length, added.length); at += 1) {
-      found.push([removed[at] ?? null, added[at] ?? null]);
-    }
-    removed = [];
-    added = [];
+    for (let at = 0; at < Math.max(removed.length, added.length); at += 1) found.push([removed[at], added[at]]);
+    [removed, added] = [[], []];
   };
   for (const [sign, line] of steps) {
-    if (sign === "-") removed.push([(left += 1), line, "-"]);
-    else if (sign === "+") added.push([(right += 1), line, "+"]);
-    else {
-      settle();
-      found.push([
-        [(left += 1), line, " "],
-        [(right += 1), line, " "],
-      ]);
-    }
+    if (sign === " ") settle();
+    if (sign !== "+") removed.push([(left += 1), line, sign]);
+    if (sign !== "-") added.push([(right += 1), line, sign]);
+    if (sign === " ") settle();
   }
   settle();
   const changed = found.map(([a, b]) => a?.[2] !== " " || b?.[2] !== " ");

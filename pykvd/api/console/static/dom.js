@@ -1,6 +1,6 @@
 // Makes elements. Text reaches the page as text nodes only: whatever a key holds, it is shown.
 
-import { fromText, show } from "./bytes.js";
+import { visible } from "./bytes.js";
 import { ago, time } from "./format.js";
 
 const SVG = "http://www.w3.org/2000/svg";
@@ -33,7 +33,7 @@ export const h = (tag, attributes, ...children) =>
 export const svg = (tag, attributes, ...children) =>
   fill(document.createElementNS(SVG, tag), attributes, children);
 
-const spelled = (text, kind = "") => h("span", { class: `blank ${kind}` }, show(fromText(text)));
+const spelled = (text, kind = "") => h("span", { class: `blank ${kind}` }, visible(text));
 
 /** A text in which line ends with a carriage return are shown as \xNN, and still break the line. */
 const withReturns = (text) => text.split(/(\r\n?)/).flatMap((part, at) => (at % 2 ? [spelled(part, "return"), "\n"] : part));
@@ -142,6 +142,18 @@ export function download(name, parts) {
   h("a", { href: address, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(address), 60000);
 }
+
+export const actions = (...buttons) => h("div", { class: "actions" }, buttons);
+
+/** The frame of a page with one column. */
+export const sheet = (root, title, ...content) => replace(root, h("div", { class: "sheet" }, h("h1", {}, title), content));
+
+/** A list of `[term, value, tooltip]`. */
+export const facts = (rows) =>
+  h("dl", { class: "facts" }, rows.filter(Boolean).map(([term, value, title]) => h("div", { title }, h("dt", {}, term), h("dd", {}, value))));
+
+/** A table cell that has its `label` on a phone, where the table has no head. */
+export const cell = (label, ...content) => h("td", { "data-label": label }, content);
 
 /** A table that scrolls on its own; on a phone each row becomes a block. */
 export const table = (label, kind, columns, rows) =>

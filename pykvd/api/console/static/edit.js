@@ -1,8 +1,8 @@
 // Writes keys. Every change is one transaction that does nothing if the key is not as it was shown.
 
-import { act, field, paragraphs } from "./act.js";
-import { below, call, contact, isSamePair, range } from "./api.js";
-import { EMPTY, endsWith, equal, show, toBase64, typable } from "./bytes.js";
+import { act, field, keyField, NUMBER, paragraphs } from "./act.js";
+import { below, between, call, contact, isSamePair, range, unless } from "./api.js";
+import { EMPTY, endsWith, equal, fromShown, show, toBase64 } from "./bytes.js";
 import { button, failure, h } from "./dom.js";
 import { editor } from "./editor.js";
 import { counted } from "./format.js";
@@ -19,7 +19,7 @@ export const unchanged = (key, modified) => ({
 
 export const putting = (key, value, more) => ({ request_put: { key: toBase64(key), value: toBase64(value), ...more } });
 
-export const deleting = (key) => ({ request_delete_range: { key: toBase64(key) } });
+export const deleting = (key, end = EMPTY) => ({ request_delete_range: between(key, end) });
 
 const readKey = async (key, signal) => (await range({ key: toBase64(key) }, { signal, waits: false })).pairs[0];
 
@@ -43,12 +43,16 @@ async function writeKey(key, shown, wanted, signal) {
 }
 
 /** Write an old `{value, lease}` again, unless the key is no longer the pair `shown`. */
-export const restore = (key, shown, old, done) =>
-  act(`Restore ${show(key)}`, { action: "Try again", write: ({ signal }) => writeKey(key, shown, old, signal).then(() => ({ done })) });
+export function restore(key, shown, old, done) {
+  const write = (wanted, signal) => writeKey(key, shown, wanted, signal).then(() => ({ done }));
+  const unleased = { content: paragraphs("Its lease has ended. Without one, the key does not expire."), action: "Restore without a lease", write: ({ signal }) => write({ ...old, lease: "0" }, signal) };
+  const hasEnded = ({ reason }) => reason?.includes("lease not found");
+  return act(`Restore ${show(key)}`, { action: "Try again", write: ({ signal }) => write(old, signal).catch(unless(hasEnded, unleased)) });
+}
 
 /** The choice of a lease: as it is, none, or a new one. `choice(base)` gives the `{lease}` or `{ttl}` of what replaces the pair `base`. */
 function leases(pair) {
-  const seconds = h("input", { type: "number", min: 1, required: true, value: 60, "aria-label": "TTL in seconds", class: "short", hidden: true, disabled: true });
+  const seconds = h("input", { ...NUMBER, required: true, value: 60, "aria-label": "TTL in seconds", class: "short", hidden: true, disabled: true });
   const select = h(
     "select",
     { onchange: () => (seconds.hidden = seconds.disabled = select.value !== "new") },
@@ -73,18 +77,17 @@ function conflict(base, now, isStoreReplaced) {
 
 /** Edit the value of `pair`, or of a new key below `prefix`. Resolves to the key that was written. */
 export function edit({ pair = null, prefix = EMPTY }) {
-  const suggested = typable(prefix);
-  const name = pair ? null : h("input", { value: suggested.text, required: true, spellcheck: "false" });
+  const name = pair ? null : h("input", { value: show(prefix), required: true });
   const value = editor(pair?.value ?? EMPTY, show(pair?.key ?? prefix));
   const lease = leases(pair);
-  const form = { content: [name && field("Key", name), h("div", { class: "field" }, value.element), lease.element], action: "Review", read: review };
+  const form = { content: [name && keyField("Key", name), h("div", { class: "field" }, value.element), lease.element], action: "Review", read: review };
   let base = pair;
   let { replacements } = contact;
   /** What was sent last; it may be written although no reply came. */
   let sent = null;
 
   async function review({ signal }) {
-    const key = pair?.key ?? suggested.read(name.value);
+    const key = pair?.key ?? fromShown(name.value);
     const wanted = { value: value.read(), ...lease.choice(base) };
     if (!wanted.value) throw new Error("This is not hexadecimal. Write each byte as two digits, such as 00 ff.");
     if (!pair && (await readKey(key, signal))) throw new Error(`${show(key)} exists already. Enter another name, or cancel and edit that key.`);
@@ -113,7 +116,7 @@ export function edit({ pair = null, prefix = EMPTY }) {
     return { ...(await review({ signal })), notice };
   }
 
-  const unsaved = () => value.changed() || (!pair && name.value !== suggested.text);
+  const unsaved = () => value.changed() || (!pair && name.value !== show(prefix));
   return act(pair ? `Edit ${show(pair.key)}` : "New key", form, { wide: true, unsaved });
 }
 

@@ -82,7 +82,6 @@ export function editor(bytes, name) {
 
   look();
   return {
-    area,
     element: h("div", {}, h("div", { class: "editor" }, copy, area), h("div", { class: "line" }, syntax, format, state)),
     changed: () => !read() || !equal(read(), bytes),
     /** What the review must explain because the saved text will differ from the typed one, if anything. */

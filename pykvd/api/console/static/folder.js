@@ -4,7 +4,7 @@ import { isPlain } from "./api.js";
 import { fromText, prefixRange, show } from "./bytes.js";
 import { showComparison } from "./compare.js";
 import { showDeleted } from "./deleted.js";
-import { button, failure, h, note, only, replace, waiting } from "./dom.js";
+import { actions, button, failure, h, note, only, replace, waiting } from "./dom.js";
 import { edit, removeAll } from "./edit.js";
 import { counted } from "./format.js";
 import { keepShowing } from "./freshness.js";
@@ -15,13 +15,11 @@ import { addressOf } from "./route.js";
 import { exportFrom, importInto, relocate, upload } from "./transfer.js";
 
 /** Show the folder of `route` in `pane`, below the elements of `heading`. */
-export function showFolder(pane, heading, route, go) {
-  const controller = new AbortController();
-  const { signal } = controller;
+export function showFolder(pane, heading, route, go, signal) {
   const { path: prefix, query, revision } = route;
   const separator = fromText(query.sep || "/");
   const tabs = h("nav", { class: "tabs", "aria-label": "What to show" });
-  const tools = h("div", { class: "actions" });
+  const tools = actions();
   const body = h("div", {}, waiting());
   const at = (more) => addressOf(prefix, true, { ...query, tab: "", from: "", ...more });
   replace(pane, heading, h("h1", { class: "key" }, show(prefix) || "All keys"), tabs, tools, body);
@@ -87,5 +85,4 @@ export function showFolder(pane, heading, route, go) {
   }
 
   read().catch((error) => signal.aborted || replace(body, failure(error)));
-  return { stop: () => controller.abort() };
 }

@@ -6,13 +6,11 @@ const moment = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeSty
 const clock = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
 const full = new Intl.DateTimeFormat(undefined, { timeStyle: "medium" });
 const relative = new Intl.RelativeTimeFormat(undefined, { numeric: "auto" });
-const plural = new Intl.PluralRules("en");
 
 export const count = (value) => number.format(value);
 
 /** `1 key`, `1,234 keys`. */
-export const counted = (value, noun) =>
-  `${number.format(value)} ${noun}${plural.select(Number(value)) === "one" ? "" : "s"}`;
+export const counted = (value, noun) => `${count(value)} ${noun}${Number(value) === 1 ? "" : "s"}`;
 
 /** The ID of a lease or member, as pykvctl prints it. */
 export const hex = (id) => BigInt.asUintN(64, BigInt(id ?? 0)).toString(16);
@@ -20,14 +18,8 @@ export const hex = (id) => BigInt.asUintN(64, BigInt(id ?? 0)).toString(16);
 /** In decimal units, as pykvctl prints sizes. */
 export function size(bytes) {
   const units = ["bytes", "kB", "MB", "GB", "TB"];
-  let value = Number(bytes);
-  let unit = 0;
-  while (value >= 1000 && unit < units.length - 1) {
-    value /= 1000;
-    unit += 1;
-  }
-  if (unit === 0 && value === 1) return "1 byte";
-  return `${short.format(value)} ${units[unit]}`;
+  const unit = units.findLastIndex((_, at) => bytes >= 1000 ** at);
+  return unit < 1 ? counted(Math.round(bytes), "byte") : `${short.format(bytes / 1000 ** unit)} ${units[unit]}`;
 }
 
 export function seconds(value) {
@@ -39,6 +31,14 @@ export function seconds(value) {
   return `${Math.round(value / 86400)} d`;
 }
 
+/** By how many milliseconds the server's clock is ahead of the browser's. `serverTime` in api.js measures it. */
+export const skew = { ms: 0 };
+
+export const now = () => Date.now() + skew.ms;
+
+/** A time of the API in milliseconds; 0 if it is not known. */
+export const fromNanos = (nanoseconds = 0) => Number(nanoseconds) / 1e6;
+
 export const time = (milliseconds) => moment.format(milliseconds);
 
 /** The time of day with seconds. */
@@ -46,20 +46,11 @@ export const exact = (milliseconds) => full.format(milliseconds);
 
 export const hour = (milliseconds) => clock.format(milliseconds);
 
-const STEPS = [
-  ["day", 86400],
-  ["hour", 3600],
-  ["minute", 60],
-  ["second", 1],
-];
+const STEPS = Object.entries({ day: 86400, hour: 3600, minute: 60, second: 1 });
 
 /** `3 minutes ago`. */
-export function ago(milliseconds, now = Date.now()) {
-  const passed = (milliseconds - now) / 1000;
-  for (const [unit, length] of STEPS) {
-    if (Math.abs(passed) >= length || unit === "second") {
-      return relative.format(Math.trunc(passed / length), unit);
-    }
-  }
-  return "";
+export function ago(milliseconds) {
+  const passed = (milliseconds - now()) / 1000;
+  const [unit, length] = STEPS.find(([, each]) => Math.abs(passed) >= each) ?? STEPS.at(-1);
+  return relative.format(Math.trunc(passed / length), unit);
 }

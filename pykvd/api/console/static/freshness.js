@@ -4,7 +4,7 @@
 // and after a restore it may belong to another history, even with the same cluster ID. A view is out
 // of date from the break until it has been read again, and the banner says so.
 
-import { contact, isFinal, isFuture, QUICK_TIMEOUT_MS } from "./api.js";
+import { announce, contact, isFinal, isFuture, QUICK_TIMEOUT_MS } from "./api.js";
 
 const RETRY_MS = 3000;
 /** The shortest time between two reloads of a view, so that a stream which always breaks causes little load. */
@@ -19,7 +19,7 @@ export function setOutOfDate(owner, isStale) {
   if (outdated.has(owner) === isStale) return;
   if (isStale) outdated.add(owner);
   else outdated.delete(owner);
-  document.dispatchEvent(new Event("freshness"));
+  announce("freshness");
 }
 
 /**
@@ -36,6 +36,16 @@ export function expectConfirmation(signal) {
   return stopWaiting;
 }
 
+/** A function that aborts the signal which it has returned before, and returns a new one. All end with `parents`. */
+export function signals(...parents) {
+  let controller = null;
+  return () => {
+    controller?.abort();
+    controller = new AbortController();
+    return AbortSignal.any([...parents, controller.signal]);
+  };
+}
+
 /**
  * Reads a part of the page, and reads it again after each interruption, until `signal` is aborted.
  *
@@ -46,10 +56,7 @@ export function expectConfirmation(signal) {
  */
 export class View {
   constructor({ signal, read, fail, everyMs = null, afterWrites = false }) {
-    this.signal = signal;
-    this.read = read;
-    this.fail = fail;
-    this.everyMs = everyMs;
+    Object.assign(this, { signal, read, fail, everyMs });
     this.hasData = false;
     this.attempt = null;
     this.timer = 0;

@@ -2,11 +2,11 @@
 
 import { call, isSamePair, range, times } from "./api.js";
 import { EMPTY, fromText, prefixRange, show, toBase64, toText } from "./bytes.js";
-import { button, download, failure, h, icon, note, replace, since, tell, waiting } from "./dom.js";
+import { actions, button, download, facts, failure, h, icon, note, replace, since, tell, waiting } from "./dom.js";
 import { edit, remove } from "./edit.js";
 import { showFolder } from "./folder.js";
 import { count, hex, seconds, size } from "./format.js";
-import { keepShowing } from "./freshness.js";
+import { keepShowing, signals, View } from "./freshness.js";
 import { foldersOf } from "./level.js";
 import { Live } from "./live.js";
 import { askMoment } from "./moment.js";
@@ -18,14 +18,16 @@ import { fileName, relocate, upload } from "./transfer.js";
 import { Tree } from "./tree.js";
 import { views } from "./value.js";
 
-export function mount(root, route, { go }) {
+const EXPIRY_MS = 2000;
+
+export function mount(root, mounted, route, go) {
   const pane = h("section", { class: "pane", "aria-label": "Selected key", tabindex: -1 });
   const side = h("section", { class: "side", "aria-label": "All keys" });
   const page = h("div", { class: "split" }, side, pane);
   let tree = null;
   let planted = null;
-  let shown = null;
   let given = null;
+  const [nextTree, nextPane, nextSearch] = [signals(mounted), signals(mounted), signals(mounted)];
   root.append(page);
 
   const separator = h("input", {
@@ -45,7 +47,6 @@ export function mount(root, route, { go }) {
     autocomplete: "off",
     spellcheck: "false",
   });
-  let searching = null;
   let searched = "";
   let pause = 0;
   /** Resolves when the first result of the search is known. */
@@ -73,7 +74,8 @@ export function mount(root, route, { go }) {
 
   function look() {
     clearTimeout(pause);
-    searching?.abort();
+    const searching = nextSearch();
+    if (searching.aborted) return;
     const text = box.value;
     found.hidden = !text;
     // The URL includes the search too.
@@ -81,9 +83,8 @@ export function mount(root, route, { go }) {
     searched = text;
     if (tree) tree.element.hidden = Boolean(text);
     if (!text) return;
-    searching = new AbortController();
     const within = route.folder ? route.path : EMPTY;
-    keepShowing(searching.signal, (signal) => (firstResult = search(found, fromText(text), { within, revision: route.revision, signal, query: route.query })));
+    keepShowing(searching, (signal) => (firstResult = search(found, text, { within, revision: route.revision, signal, query: route.query })));
   }
 
   const travel = button(
@@ -115,24 +116,17 @@ export function mount(root, route, { go }) {
   }
 
   async function plant() {
-    tree?.stop();
     tree?.element.remove();
     const made = new Tree({
       separator: fromText(separator.value || "/"),
       revision: route.revision,
+      signal: nextTree(),
       select: (row) => go(addressOf(row.path, row.folder, route.query)),
     });
     tree = made;
     side.append(unread, made.element);
-    let roots = null;
-    try {
-      const allowed = await permissions();
-      if (!may(allowed, "read", ...prefixRange(EMPTY))) {
-        roots = readable(allowed);
-      }
-    } catch {
-      // The tree shows the error.
-    }
+    // The tree shows its own errors.
+    const roots = await permissions().then((allowed) => !may(allowed, "read", ...prefixRange(EMPTY)) && readable(allowed), () => null);
     // A login may have replaced the tree in the meantime.
     if (made === tree) await made.start(roots);
     if (made === tree) unread.remove();
@@ -149,62 +143,41 @@ export function mount(root, route, { go }) {
     separator.value = route.query.sep ?? "/";
     warn();
     given = `${separator.value} ${route.revision}`;
-    shown?.stop();
+    const signal = nextPane();
     // Where there is room for one pane only, a folder is shown below the tree.
     page.classList.toggle("chosen", route.chosen && (!route.folder || Boolean(route.query.tab)));
     if (!tree || given !== before) planted = plant();
     // The pane reads at the same time; neither waits for the other.
     if (route.chosen) planted.then((made) => made === tree && made.reveal(route.path, route.folder));
     const heading = route.path.length > 0 && [backTo(EMPTY, route.query), path(route)];
-    shown = route.folder ? showFolder(pane, heading, route, go) : showKey(pane, route, go);
+    if (route.folder) showFolder(pane, heading, route, go, signal);
+    else showKey(pane, route, go, signal);
     // Opening a search result keeps the list of results.
     if (!find && box.value && !found.contains(document.activeElement)) box.value = searched = "";
     look();
   }
 
   update(route);
-  return {
-    update,
-    stop() {
-      clearTimeout(pause);
-      tree?.stop();
-      shown?.stop();
-      searching?.abort();
-    },
-  };
+  return update;
 }
 
 /** The folders above, as links. */
 function path(route) {
-  const folders = foldersOf(route.path, fromText(route.query.sep ?? "/"));
-  let start = 0;
-  const parts = [h("a", { href: addressOf(EMPTY, true, route.query) }, "All keys")];
-  for (const folder of folders) {
-    parts.push(h("a", { href: addressOf(folder, true, route.query) }, show(folder.subarray(start))));
-    start = folder.length;
-  }
-  return h("nav", { class: "path", "aria-label": "Folders" }, parts);
+  const folders = [EMPTY, ...foldersOf(route.path, fromText(route.query.sep ?? "/"))];
+  const link = (folder, at) => h("a", { href: addressOf(folder, true, route.query) }, at ? show(folder.subarray(folders[at - 1].length)) : "All keys");
+  return h("nav", { class: "path", "aria-label": "Folders" }, folders.map(link));
 }
-
-const facts = (pairs) =>
-  h(
-    "dl",
-    { class: "facts" },
-    pairs.filter(Boolean).map(([name, value, more]) => h("div", { title: more }, h("dt", {}, name), h("dd", {}, value))),
-  );
 
 /** A link back to the tree, for screens with room for one pane only. */
 const backTo = (folder, query) =>
   h("a", { class: "back", href: addressOf(folder, true, { ...query, tab: "" }) }, icon("back"), "Keys");
 
-function showKey(pane, route, go) {
-  const controller = new AbortController();
-  const { signal } = controller;
+function showKey(pane, route, go, signal) {
   const key = route.path;
   const head = h("div", { class: "heading" }, h("h1", { class: "key", tabindex: -1 }, show(key)), button("Copy the name", () => copy(toText(key) ?? show(key)), { symbol: "copy", quiet: true }));
   const body = h("div", { "aria-busy": "true" }, waiting());
   let current = null;
-  let timer = 0;
+  const nextDrawing = signals(signal);
   const { query } = route;
   const folder = foldersOf(key, fromText(query.sep ?? "/")).at(-1) ?? EMPTY;
   const past = query.tab === "history";
@@ -219,7 +192,7 @@ function showKey(pane, route, go) {
       go(addressOf(key, false, { ...query, at: revision }), { quiet: true });
     };
     keepShowing(signal, (attempt) => showHistory(body, key, { chosen, signal: attempt, choose }), { afterWrites: true });
-    return { stop: () => controller.abort() };
+    return;
   }
 
   const level = {
@@ -253,7 +226,7 @@ function showKey(pane, route, go) {
   }
 
   async function draw(deleted = 0) {
-    clearInterval(timer);
+    const drawing = nextDrawing();
     body.classList.remove("changed");
     body.removeAttribute("aria-busy");
     const allowed = await permissions();
@@ -262,7 +235,7 @@ function showKey(pane, route, go) {
       replace(
         body,
         note(deleted ? `Deleted at revision ${deleted}.` : route.revision ? "The key did not exist then." : "There is no such key."),
-        writes && h("div", { class: "actions" }, button("Create it", () => edit({ prefix: key }), { symbol: "plus" })),
+        writes && actions(button("Create it", () => edit({ prefix: key }), { symbol: "plus" })),
       );
       return;
     }
@@ -279,9 +252,7 @@ function showKey(pane, route, go) {
         ["Size", size(pair.value.length)],
         pair.lease !== "0" && ["Expires", left, `Lease ${hex(pair.lease)}`],
       ]),
-      h(
-        "div",
-        { class: "actions" },
+      actions(
         writes && button("Edit", () => edit({ pair }), { symbol: "edit", kind: "primary", "aria-keyshortcuts": "e" }),
         writes && button("Upload …", () => upload(key, { folder: false }), { symbol: "upload" }),
         button("Download", () => download(fileName(key), [pair.value]), { symbol: "download" }),
@@ -291,7 +262,7 @@ function showKey(pane, route, go) {
       ),
       viewsOf(pair.value, route.query.as, (name) => go(addressOf(key, false, { ...route.query, as: name }), { quiet: true })),
     );
-    if (pair.lease !== "0") expire(pair.lease, left);
+    if (pair.lease !== "0") expire(pair.lease, left, drawing);
     const known = await times([pair.modified, pair.created]);
     for (const [element, revision] of [[written, pair.modified], [made, pair.created]]) {
       if (!known.has(revision)) continue;
@@ -300,20 +271,13 @@ function showKey(pane, route, go) {
     }
   }
 
-  /** Count down to the end of the lease; ask again now and then, as it may be renewed. */
-  function expire(lease, element) {
-    let end = 0;
-    const ask = async () => {
-      const reply = await call("lease/timetolive", { ID: lease }, { signal }).catch(() => ({}));
-      end = reply.TTL === undefined ? 0 : Date.now() + Number(reply.TTL) * 1000;
-      tick();
+  /** Show when the lease ends; it may be renewed. */
+  function expire(lease, element, signal) {
+    const read = async () => {
+      const { TTL = 0 } = await call("lease/timetolive", { ID: lease }, { signal });
+      element.textContent = TTL > 0 ? `in ${seconds(Number(TTL))}` : "now";
     };
-    let ticks = 0;
-    const tick = () => {
-      element.textContent = end ? `in ${seconds(Math.max(0, Math.round((end - Date.now()) / 1000)))}` : "with its lease";
-    };
-    ask();
-    timer = setInterval(() => ((ticks += 1) % 5 ? tick() : ask()), 1000);
+    new View({ signal, read, fail: () => (element.textContent = "with its lease"), everyMs: EXPIRY_MS }).refresh();
   }
 
   async function move(renames) {
@@ -322,12 +286,6 @@ function showKey(pane, route, go) {
   }
 
   live.refresh();
-  return {
-    stop() {
-      controller.abort();
-      clearInterval(timer);
-    },
-  };
 }
 
 /** The value in the view that suits it, with tabs for the others. */
@@ -362,10 +320,6 @@ function viewsOf(value, chosen, choose = () => {}) {
 }
 
 async function copy(text) {
-  try {
-    await navigator.clipboard.writeText(text);
-    tell("Copied.");
-  } catch {
-    tell("The browser does not allow copying here.");
-  }
+  const isCopied = await navigator.clipboard?.writeText(text).then(() => true, () => false);
+  tell(isCopied ? "Copied." : "The browser does not allow copying here.");
 }

@@ -1,14 +1,14 @@
-// Leases with their keys and jobs; locks, semaphores and elections with their holders and waiters.
+// Leases with their keys; locks, semaphores and elections with their holders and waiters.
 
 import { act, paragraphs } from "./act.js";
-import { between, call, isDenied, isFinal, keysWithLeases, times } from "./api.js";
-import { after, compare, EMPTY, equal, fromBase64, fromText, prefixEnd, show, toBase64, toText } from "./bytes.js";
-import { button, failure, h, note, replace, since, table } from "./dom.js";
+import { between, call, isDenied, isFinal, keysWithLeases, times, unless } from "./api.js";
+import { after, compare, EMPTY, equal, fromBase64, fromShown, fromText, prefixEnd, show, toBase64, toText } from "./bytes.js";
+import { button, cell, failure, h, note, replace, sheet, since, table } from "./dom.js";
 import { count, counted, hex, seconds } from "./format.js";
 import { View } from "./freshness.js";
 import { pager, refill, some } from "./list.js";
 import { may, permissions, readableBelow } from "./permissions.js";
-import { contested, jobStates, line, rank, withJobs } from "./recipes.js";
+import { contested, isContender, line } from "./recipes.js";
 import { addressOf } from "./route.js";
 import { preview } from "./value.js";
 
@@ -22,14 +22,6 @@ const SLASH = 0x2f;
 /** How many keys of a lease, and how many waiters of a lock, are listed. */
 const KEYS = 5;
 const WAITERS = 20;
-
-/** By the state of a job: what its mark is called, and what revoking the lease does. */
-const MARKS = {
-  claimed: { title: "Claim of the job", effect: "Its job goes to the next worker while this worker keeps running, so the job may run twice." },
-  delayed: { title: "Delay of the job", effect: "The jobs that it delays become available immediately." },
-  gone: { title: "Left by the deleted job" },
-  unknown: { title: "Claim or delay of the job", effect: "Its jobs become available immediately, and may run twice." },
-};
 
 /** The deepest folder that holds both keys. */
 function commonFolder(one, other) {
@@ -49,90 +41,60 @@ function rangesAfter(pairs, end, others) {
 
 /** The leases of the keys below `prefix` that the user may read: `{keys, partial}`, where `keys` has those of each lease. */
 async function leasesOfKeys(prefix, signal) {
-  const keys = new Map();
+  const leased = [];
   let ranges = [...readableBelow(await permissions(), prefix)];
   for (let left = SCANNED; ranges.length && left > 0; ) {
     const [start, end] = ranges.shift();
     const { pairs, count: inRange } = await keysWithLeases({ ...between(start, end), limit: PAGE }, { signal });
-    for (const { key, lease } of pairs) {
-      if (lease !== "0") (keys.get(lease) ?? keys.set(lease, []).get(lease)).push(key);
-    }
+    leased.push(...pairs.filter(({ lease }) => lease !== "0"));
     left -= pairs.length;
     if (inRange > PAGE) ranges = rangesAfter(pairs, end, ranges);
   }
+  const keys = new Map([...Map.groupBy(leased, ({ lease }) => lease)].map(([id, own]) => [id, own.map(({ key }) => key)]));
   return { keys, partial: ranges.length > 0 };
 }
 
 /** The leases whose ID or key has `text`, those of locks first, as `{matches, alive, limit, partial}`; `limit` says what may be missing. */
 async function findLeases(text, signal) {
   // The server refuses the list if any lease has a key that the user may not read.
-  const listed = await call("lease/leases", {}, { signal }).then(
-    (reply) => (reply.leases ?? []).map(({ ID }) => ID),
-    (error) => (isDenied(error) ? null : Promise.reject(error)),
-  );
+  const listed = await call("lease/leases", {}, { signal }).then((reply) => (reply.leases ?? []).map(({ ID }) => ID), unless(isDenied, null));
   const { keys = new Map(), partial } = !listed || listed.length > SHOWN || text ? await leasesOfKeys(EMPTY, signal) : {};
-  if (text && partial) for (const [id, own] of (await leasesOfKeys(fromText(text), signal)).keys) keys.set(id, own);
-  const all = (listed ?? [...keys.keys()]).map((id) => ({ id, own: listed ? null : keys.get(id), rank: rank(id, keys.get(id) ?? []) }));
+  if (text && partial) for (const [id, own] of (await leasesOfKeys(fromShown(text), signal)).keys) keys.set(id, own);
+  const all = (listed ?? [...keys.keys()]).map((id) => ({ id, own: listed ? null : keys.get(id), competes: keys.get(id)?.some((key) => isContender(key, id)) ?? false }));
   const matches = all.filter(({ id }) => !text || [hex(id), ...(keys.get(id) ?? []).map(show)].some((name) => name.includes(text)));
   const scope = `${partial ? `about ${count(SCANNED)} of ` : ""}the keys`;
   const limit = listed ? (partial ? `Only ${scope} were searched; type the start of a key to find another.` : "") : `Only the leases of ${scope} that your roles let you read are shown.`;
-  return { matches: matches.sort((a, b) => a.rank - b.rank || Number(BigInt(a.id) - BigInt(b.id))), alive: new Set(all.map(({ id }) => id)), limit, partial };
+  return { matches: matches.sort((a, b) => b.competes - a.competes || Number(BigInt(a.id) - BigInt(b.id))), alive: new Set(all.map(({ id }) => id)), limit, partial };
 }
 
 /** A lease's times and keys. `own` are its keys for a user who may not list them. */
 async function readLease({ id, own }, signal) {
   const reply = await call("lease/timetolive", { ID: id, keys: !own }, { signal });
   const keys = (own ?? (reply.keys ?? []).map(fromBase64)).sort(compare);
-  return { id, own, ttl: Number(reply.TTL ?? -1), granted: Number(reply.grantedTTL ?? 0), keys, entries: withJobs(keys), locks: [] };
-}
-
-/** Give the listed entries that hide a job their `mark`, one of `MARKS`. */
-async function describeMarks(found, allowed, signal) {
-  const marks = found.flatMap(({ entries }) => entries.slice(0, KEYS)).filter(({ job }) => job);
-  const states = await jobStates(marks.filter(({ job }) => may(allowed, "read", job)), signal);
-  for (const each of marks) each.mark = MARKS[states.get(each) ?? "unknown"];
+  return { id, own, ttl: Number(reply.TTL ?? -1), granted: Number(reply.grantedTTL ?? 0), keys, locks: [] };
 }
 
 const mayRevoke = (lease, allowed) => lease.keys.every((key) => may(allowed, "write", key));
 
 const link = (key) => h("a", { href: addressOf(key, false) }, show(key));
 
-const entry = ({ key, job, mark }) => h("span", { class: "each" }, mark && `${mark.title} `, link(job ?? key));
-
-export function mount(root) {
-  const controller = new AbortController();
-  const state = h("div", {});
+export function mount(root, signal) {
+  const state = h("div");
   const held = h("div", { class: "cards" });
-  const rows = h("tbody", {});
+  const rows = h("tbody");
   const remarks = h("p", { class: "note" });
-  const view = new View({ signal: controller.signal, read, fail, everyMs: LOOK_MS, afterWrites: true });
+  const view = new View({ signal, read, fail, everyMs: LOOK_MS, afterWrites: true });
   const pages = pager("lease", SHOWN, () => view.refresh());
   const box = h("input", { type: "search", placeholder: "Find by key or lease ID", "aria-label": "Find leases and locks", "aria-keyshortcuts": "/", oninput: () => view.refresh() });
   const limits = h("p", { class: "note limits" });
-  replace(
-    root,
-    h(
-      "div",
-      { class: "sheet" },
-      h("h1", {}, "Leases, locks, elections"),
-      state,
-      h("div", { class: "line pager" }, box),
-      limits,
-      h("h2", {}, "Locks, semaphores and elections"),
-      held,
-      h("h2", {}, "Leases"),
-      remarks,
-      pages.element,
-      table("Leases", "leases", ["Lease", "Expires in", "TTL", "Keys", ""], rows),
-    ),
-  );
+  const leases = table("Leases", "leases", ["Lease", "Expires in", "TTL", "Keys", ""], rows);
+  sheet(root, "Leases, locks, elections", state, h("div", { class: "line pager" }, box), limits, h("h2", {}, "Locks, semaphores and elections"), held, h("h2", {}, "Leases"), remarks, pages.element, leases);
 
   async function read(signal) {
     const { matches, alive, limit, partial } = await findLeases(box.value, signal);
     const shown = pages.page(matches);
     const found = (await Promise.all(shown.map((each) => readLease(each, signal)))).filter(({ ttl }) => ttl >= 0);
     const allowed = await permissions();
-    await describeMarks(found, allowed, signal);
     const names = contested(found).filter((name) => may(allowed, "read", name, prefixEnd(name)));
     const cards = (await Promise.all(names.map((name) => lockCard(name, found, alive, allowed, signal)))).filter(Boolean);
     const none = !cards.length && (partial ? "None is among the keys that were read." : "No lock or semaphore is held, and no election has a leader.");
@@ -155,14 +117,13 @@ export function mount(root) {
       "tr",
       { "data-key": lease.id },
       h("td", {}, h("code", {}, hex(lease.id))),
-      h("td", { "data-label": "Expires in" }, seconds(lease.ttl)),
-      h("td", { "data-label": "TTL" }, seconds(lease.granted)),
-      h("td", { class: "content" }, lease.entries.slice(0, KEYS).map(entry), lease.entries.length > KEYS && `and ${count(lease.entries.length - KEYS)} more`),
+      cell("Expires in", seconds(lease.ttl)),
+      cell("TTL", seconds(lease.granted)),
+      h("td", { class: "content" }, lease.keys.slice(0, KEYS).map((key) => h("span", { class: "each" }, link(key))), lease.keys.length > KEYS && `and ${count(lease.keys.length - KEYS)} more`),
       h("td", {}, mayRevoke(lease, allowed) && button("Revoke …", () => revoke(lease))),
     );
 
   view.refresh();
-  return { update() {}, stop: () => controller.abort() };
 }
 
 /** The random token that ends the value of a pykvd client's lock. */
@@ -216,11 +177,10 @@ async function lockCard(name, found, alive, allowed, signal) {
 }
 
 /** What revoking a lease does. */
-function effects({ keys, entries }) {
-  if (!keys.length) return "No key is attached to it.";
-  const found = new Set(entries.map(({ job, mark }) => (job ? mark?.effect : "Locks, semaphores and elections that it holds go to the next waiter.")));
-  return [`This deletes ${counted(keys.length, "key")} at once: ${some(keys.map(show))}.`, ...found].filter(Boolean).join(" ");
-}
+const effects = ({ keys }) =>
+  keys.length
+    ? `This deletes ${counted(keys.length, "key")} at once: ${some(keys.map(show))}. What it holds goes to the next client: a lock, an election, or a worker's jobs, which may run twice.`
+    : "No key is attached to it.";
 
 function revoke(lease) {
   const review = (shown) => ({ content: paragraphs(...shown.locks, effects(shown)), action: "Revoke", kind: "danger", write: ({ signal }) => write(shown, signal) });

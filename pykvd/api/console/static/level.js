@@ -1,7 +1,7 @@
 // One level of the tree: the names below a prefix, page by page. The server lists them; from a real
 // etcd the page reads keys and skips the contents of each folder.
 
-import { below, call, isLacking, keysWithLeases, range } from "./api.js";
+import { below, call, isLacking, keysWithLeases, range, unless } from "./api.js";
 import { after, compare, equal, fromBase64, isEnd, prefixEnd, startsWith, toBase64 } from "./bytes.js";
 
 export const ROWS = 100;
@@ -90,12 +90,9 @@ let lists = true;
  */
 export async function page(prefix, { separator, from = null, revision = 0, signal }) {
   if (lists) {
-    try {
-      return await list(prefix, { separator, from, revision, signal });
-    } catch (error) {
-      if (!isLacking(error)) throw error;
-      lists = false;
-    }
+    const listed = await list(prefix, { separator, from, revision, signal }).catch(unless(isLacking));
+    if (listed) return listed;
+    lists = false;
   }
   const { range_end } = below(prefix);
   const end = prefixEnd(prefix);
@@ -103,6 +100,7 @@ export async function page(prefix, { separator, from = null, revision = 0, signa
   let next = from ?? after(prefix);
   let newest = 0;
   let size = KEYS;
+  const upTo = (key) => ({ rows, next: key, revision: newest });
   while (rows.length < ROWS) {
     const found = await read(next, range_end, size, revision, signal);
     newest = found.revision;
@@ -110,24 +108,24 @@ export async function page(prefix, { separator, from = null, revision = 0, signa
     let folder = null;
     for (const pair of found.pairs) {
       if (folder && startsWith(pair.key, folder)) continue;
-      if (rows.length >= ROWS) return { rows, next: pair.key, revision: newest };
+      if (rows.length >= ROWS) return upTo(pair.key);
       const row = rowOf(pair, prefix, separator);
       folder = row.folder ? row.path : null;
       rows.push(row);
     }
     // Large folders side by side need a key of each; small ones, and keys, come together.
     size = rows.length - before > 1 ? KEYS : FEW;
-    if (!found.next) return { rows, next: null, revision: newest };
+    if (!found.next) return upTo(null);
     next = found.next;
     if (folder) {
       // Continue after the last folder, however many keys it holds.
       const behind = prefixEnd(folder);
-      if (isEnd(behind)) return { rows, next: null, revision: newest };
+      if (isEnd(behind)) return upTo(null);
       if (compare(behind, next) > 0) next = behind;
     }
-    if (!isEnd(end) && compare(next, end) >= 0) return { rows, next: null, revision: newest };
+    if (!isEnd(end) && compare(next, end) >= 0) return upTo(null);
   }
-  return { rows, next, revision: newest };
+  return upTo(next);
 }
 
 /**

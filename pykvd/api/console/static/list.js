@@ -1,5 +1,6 @@
 // What all lists share: pages with a total, and a refresh that keeps the focus and selected text.
 
+import { show } from "./bytes.js";
 import { button, h, listen } from "./dom.js";
 import { count, counted } from "./format.js";
 
@@ -63,5 +64,8 @@ export function pager(noun, size, redraw) {
   };
 }
 
-/** The first few of `names` in a sentence, and how many are left out. */
-export const some = (names, most = 10) => names.slice(0, most).join(", ") + (names.length > most ? ` and ${count(names.length - most)} more` : "");
+/** All of `keys` below a sentence; nothing if there are none. */
+export const names = (text, keys) => keys.length > 0 && [h("p", {}, text), h("pre", { class: "value scroll plan", tabindex: 0 }, keys.map(show).join("\n"))];
+
+/** The first few of `texts` in a sentence, and how many are left out. */
+export const some = (texts, most = 10) => texts.slice(0, most).join(", ") + (texts.length > most ? ` and ${count(texts.length - most)} more` : "");

@@ -62,7 +62,7 @@ async function readPage(prefix, cursor, { reverse, text, revision, signal, goesO
 export function showListing(root, route, { go, signal, onCount }) {
   const { path: prefix, query, revision } = route;
   const [start, end] = prefixRange(prefix);
-  const rows = h("tbody", {});
+  const rows = h("tbody");
   const state = h("span", { class: "note", role: "status" });
   const box = h("input", { type: "search", placeholder: "Search in values", "aria-label": "Search in values", spellcheck: "false", value: route.listing.text });
   const previous = button("Previous", () => turn(page.from, true), { disabled: true });
@@ -117,6 +117,8 @@ export function showListing(root, route, { go, signal, onCount }) {
     if (options.text) state.textContent = "Searching …";
     stop.hidden = !options.text;
     const found = await readPage(prefix, cursor, options);
+    // All keys of this page are gone, so show the one before it, or the first.
+    if (cursor && !found.seen) return read({ cursor: reverse ? null : cursor, reverse: !reverse, isNew: true }, attempt);
     const counting = (bounds) => range({ ...bounds, count_only: true, revision: found.revision }, options).then((reply) => reply.count);
     const [total, before, known] = await Promise.all([
       counting(below(prefix)),

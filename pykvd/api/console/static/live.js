@@ -21,9 +21,7 @@ const OVERLAP_MS = 1000;
  */
 export class Live {
   constructor({ signal, read, fail, ranges, isPast = false }) {
-    this.signal = signal;
-    this.ranges = ranges;
-    this.isPast = isPast;
+    Object.assign(this, { signal, ranges, isPast });
     this.current = null;
     /** The open streams, the newest last. */
     this.streams = [];

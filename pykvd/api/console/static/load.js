@@ -1,9 +1,9 @@
 // Who causes the load: clients, users or prefixes over all members, and the last slow requests.
 
 import { call, isDenied } from "./api.js";
-import { failure, h, note, replace, since, table } from "./dom.js";
-import { count, seconds, size } from "./format.js";
-import { View } from "./freshness.js";
+import { cell, failure, h, note, replace, sheet, since, table } from "./dom.js";
+import { count, fromNanos, seconds, size } from "./format.js";
+import { signals, View } from "./freshness.js";
 import { pager, refill } from "./list.js";
 
 /** The server answers after it has sampled for this long. */
@@ -15,10 +15,8 @@ const SLOW = 50;
 const GROUPS = { CLIENT: "Client host", CONNECTION: "Connection", USER: "User", PREFIX: "Prefix" };
 const percent = new Intl.NumberFormat(undefined, { style: "percent", maximumFractionDigits: 1 });
 
-/** Keys and names with their control and direction characters spelled out. */
+/** Spell out control and direction characters. The server has escaped the other bytes of keys. */
 const visible = (text = "") => text.replace(/[\p{Cc}\p{Cf}]/gu, (each) => `\\u{${each.codePointAt(0).toString(16)}}`);
-
-const cell = (label, ...content) => h("td", { "data-label": label }, content);
 
 function sum(name, rows) {
   const total = (field) => [field, rows.reduce((all, row) => all + Number(row[field] ?? 0), 0)];
@@ -44,7 +42,7 @@ const slowRow = (each) =>
   h(
     "tr",
     { "data-key": each.time_ns },
-    h("td", {}, since(Number(each.time_ns) / 1e6)),
+    h("td", {}, since(fromNanos(each.time_ns))),
     cell("Duration", seconds(Number(each.took_us ?? 0) / 1e6)),
     cell("Member", visible(each.member)),
     cell("Client", h("code", {}, visible(each.address))),
@@ -54,31 +52,17 @@ const slowRow = (each) =>
     h("td", { class: "content" }, h("code", {}, visible(each.request))),
   );
 
-export function mount(root) {
-  let controller = new AbortController();
-  const state = h("div", {});
-  const usage = h("div", {});
-  const slow = h("div", {});
+export function mount(root, mounted) {
+  const nextSignal = signals(mounted);
+  const state = h("div");
+  const usage = h("div");
+  const slow = h("div");
   let sample = null;
   const pages = pager("row", ROWS, () => drawUsage());
   const choice = h("select", {}, Object.entries(GROUPS).map(([value, title]) => h("option", { value }, title)));
   choice.addEventListener("change", restart);
-  replace(
-    root,
-    h(
-      "div",
-      { class: "sheet" },
-      h("h1", {}, "Load"),
-      state,
-      h("h2", {}, "Busiest now"),
-      note("Sampled on all members while this page is open. A time of 100% equals one fully busy member."),
-      h("p", {}, h("label", {}, "By ", choice)),
-      usage,
-      pages.element,
-      h("h2", {}, "Slow requests"),
-      slow,
-    ),
-  );
+  const explanation = note("Sampled on all members while this page is open. A time of 100% equals one fully busy member.");
+  sheet(root, "Load", state, h("h2", {}, "Busiest now"), explanation, h("p", {}, h("label", {}, "By ", choice)), usage, pages.element, h("h2", {}, "Slow requests"), slow);
 
   async function showSlow(signal) {
     const { requests = [] } = await call("overview/slow", { limit: SLOW }, { signal });
@@ -115,17 +99,14 @@ export function mount(root) {
     replace(slow);
     pages.page([]);
     // Each refusal is a line in the audit log, so ask again only when the rights have changed.
-    if (isDenied(error)) controller.abort();
+    if (isDenied(error)) nextSignal();
   }
 
   function restart() {
-    controller.abort();
-    controller = new AbortController();
     replace(usage, note("Sampling …"));
     pages.page([]);
-    new View({ signal: controller.signal, read, fail, everyMs: 0 }).refresh();
+    new View({ signal: nextSignal(), read, fail, everyMs: 0 }).refresh();
   }
 
   restart();
-  return { update() {}, stop: () => controller.abort() };
 }

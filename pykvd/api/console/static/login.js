@@ -1,21 +1,34 @@
-// Asks for name and password. The token that comes back is kept in memory, so a reload asks again.
+// Logging in and out. The token is kept in memory, so a reload asks again.
+//
+// Events: "asking" when the server wants a login, "session" when one has begun or ended, and "forget"
+// when nothing that a user has seen may remain.
 
 import { act, field, paragraphs } from "./act.js";
-import { session } from "./api.js";
+import { announce, ApiError, session } from "./api.js";
 import { h } from "./dom.js";
 
-async function ask(expired) {
-  const name = h("input", { autocomplete: "username", required: true, value: session.user });
+export function logOut() {
+  announce("forget");
+  session.leave();
+  announce("session");
+}
+
+session.ask = async () => {
+  const [earlier, address] = [session.user, location.hash];
+  announce("asking");
+  const name = h("input", { autocomplete: "username", required: true, value: earlier });
   const password = h("input", { type: "password", autocomplete: "current-password", required: true, onfocus: () => password.select() });
-  const content = [paragraphs(expired ? "The session has expired." : "This server requires authentication."), field("Name", name), field("Password", password)];
+  const content = [paragraphs(earlier ? "The session has expired." : "This server requires authentication."), field("Name", name), field("Password", password)];
   const read = () => session.enter(name.value, password.value).then(() => ({ done: "" }));
   const needless = new AbortController();
   document.addEventListener("unguarded", () => needless.abort(), { signal: needless.signal });
   const entered = await act("Log in", { content, action: "Log in", read, retry: password }, { until: needless.signal });
-  if (needless.signal.aborted) session.leave();
-  else if (!entered) throw new Error("Log in to see this.");
+  const isOpen = needless.signal.aborted;
   needless.abort();
-  document.dispatchEvent(new Event("session"));
-}
-
-session.ask = ask;
+  // Only the same user goes on at the same address and in open dialogs, unless anybody may see them now.
+  if (isOpen || (entered && session.user === earlier)) history.replaceState(history.state, "", address);
+  else if (earlier) announce("forget");
+  if (!entered) session.leave();
+  if (!entered && !isOpen) throw new ApiError(401, 0, "Log in to see this.");
+  announce("session");
+};

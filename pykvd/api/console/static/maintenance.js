@@ -1,10 +1,12 @@
 // Maintenance of a cluster. Each dialog says first what it will do.
 
 import { act, confirm, field, paragraphs } from "./act.js";
-import { call, isLacking, isOutOfRange, isPlain, stream } from "./api.js";
+import { call, isLacking, isOutOfRange, isPlain, range, serverTime, stream, unless } from "./api.js";
 import { fromBase64 } from "./bytes.js";
 import { download, h, note, tell } from "./dom.js";
-import { hex, size } from "./format.js";
+import { hex, now, size } from "./format.js";
+import { revisionAt } from "./moment.js";
+import { momentOf } from "./past.js";
 
 /** What a compaction can keep: the choice, its age in words, and in seconds. */
 const KEPT = [["the last day", "a day", 86400], ["the last hour", "an hour", 3600], ["the last 10 minutes", "10 minutes", 600], ["only the current values", "", 0]];
@@ -15,7 +17,7 @@ export const remove = (member, servesPage) =>
   confirm(
     `Remove ${nameOf(member)}?`,
     [
-      servesPage && h("strong", {}, "This member serves this page, which then stops working. Continue in the console of another member."),
+      servesPage && h("strong", {}, "This member serves this page, which then stops working."),
       "The member leaves the cluster permanently and stops. Its data stays on disk, but cannot be used to rejoin.",
       "The cluster refuses if it would lose quorum, and for a few seconds after a member has joined.",
     ],
@@ -60,37 +62,33 @@ export function add() {
   return act("Add a member", { content, action: "Add", write });
 }
 
-/** The revision that was the newest some seconds ago; 0 if no history is older than that. */
-async function revisionBefore(seconds, signal) {
-  const moment = { time_ns: `${Date.now() - seconds * 1000}000000` };
-  const reply = await call("timeline/revision-at", moment, { signal }).catch((error) => (isOutOfRange(error) ? {} : Promise.reject(error)));
-  return Number(reply.revision) > Math.max(1, Number(reply.compact_revision ?? 0)) ? Number(reply.revision) : 0;
-}
-
 export async function compact() {
   const plain = await isPlain();
   const kept = h("select", {}, KEPT.map(([text, , value]) => h("option", { value, disabled: plain && value > 0, selected: plain && !value }, text)));
-  const write = async ({ signal }) => {
+  const review = async ({ signal }) => {
     const [, age, seconds] = KEPT[kept.selectedIndex];
-    const revision = seconds ? await revisionBefore(seconds, signal) : (await call("kv/range", { key: "AA==", count_only: true }, { signal })).header.revision;
-    if (!revision) throw new Error(`Nothing is older than ${age}, so nothing was compacted. To free space, keep less.`);
-    const wasCompacted = await call("kv/compaction", { revision, physical: true }).then(() => false, (error) => isOutOfRange(error) || Promise.reject(error));
-    return { done: `The history before revision ${revision} ${wasCompacted ? "was compacted already" : "is gone"}.` };
+    const { revision = 0, oldest = 0 } = seconds
+      ? await revisionAt((await serverTime({ signal })) - seconds * 1000, signal).catch(unless(isOutOfRange, {}))
+      : await range({ key: "AA==", count_only: true }, { signal });
+    if (seconds && revision <= Math.max(1, oldest)) throw new Error(`Nothing is older than ${age}. To free space, keep less.`);
+    const moment = await momentOf(revision);
+    const write = async () => {
+      const outcome = await call("kv/compaction", { revision, physical: true }).then(() => "is gone", unless(isOutOfRange, "was compacted already"));
+      return { done: `The history before revision ${revision} ${outcome}.` };
+    };
+    return { content: paragraphs(`This discards the history before revision ${revision}${moment && `, which was written ${moment}`}.`), back: form, action: "Compact", kind: "danger", write };
   };
   const content = [
-    paragraphs(
-      "Older versions of keys are discarded on all members: they cannot be read, compared or restored any more, nor can keys that were deleted before. Current values are kept.",
-      "The store reuses the freed space; defragmenting shrinks the file.",
-    ),
+    paragraphs("Older versions of keys are discarded on all members: they cannot be read, compared or restored any more, nor can keys that were deleted before. Current values are kept."),
     field("Keep ", kept),
     plain && note("etcd does not record times, so you cannot keep a time range."),
   ];
-  return act("Compact the history", { content, action: "Compact", kind: "danger", write });
+  const form = { content, action: "Review", read: review };
+  return act("Compact the history", form);
 }
 
 /** Defragment `member`, which must be the one that serves the page: the request names no member. */
-export async function defragment(member) {
-  const meanwhile = (await isPlain()) ? "the member blocks requests meanwhile" : "reads and writes continue";
+export function defragment(member) {
   const fileSize = async (signal) => {
     const { header, dbSize } = await call("maintenance/status", {}, { signal });
     if (header.member_id !== member.ID) throw new Error("Another member has answered, as behind a load balancer. Run pykvctl defrag --cluster instead.");
@@ -101,17 +99,15 @@ export async function defragment(member) {
     await call("maintenance/defragment");
     return { done: `${nameOf(member)} is defragmented: its file had ${before}, and has ${await fileSize()}.` };
   };
-  const content = paragraphs(
-    `This rewrites the member's database file to reclaim free space. It temporarily needs disk space for a second copy; ${meanwhile}.`,
-    "The other members are defragmented from their own consoles, or all together by pykvctl defrag --cluster.",
-  );
+  const content = paragraphs("This rewrites the member's file without its free space, and needs disk space for a second copy. pykvd serves requests meanwhile; etcd blocks them.");
   return act(`Defragment ${nameOf(member)}?`, { content, action: "Defragment", write });
 }
 
 /** Where a snapshot goes: a file that the user picks, or else the browser's memory and downloads. */
 async function target(name) {
   if (window.showSaveFilePicker) {
-    const file = await (await window.showSaveFilePicker({ suggestedName: name })).createWritable();
+    const picked = await window.showSaveFilePicker({ suggestedName: name }).catch(() => Promise.reject(new Error("No file was chosen, so nothing was saved.")));
+    const file = await picked.createWritable();
     return { write: (data) => file.write(data), close: () => file.close(), drop: () => file.abort() };
   }
   const parts = [];
@@ -123,27 +119,30 @@ async function target(name) {
 }
 
 async function saveSnapshot({ signal, say }) {
-  const file = await target(`pykvd-${new Date().toISOString().slice(0, 16).replace(/[-:]/g, "")}.db`);
+  const file = await target(`pykvd-${new Date(now()).toISOString().slice(0, 16).replace(/[-:]/g, "")}.db`);
   // Only a member that is up to date answers a linearizable read.
   const doubt = await call("kv/range", { key: btoa("health"), count_only: true }, { signal: AbortSignal.timeout(2000), waits: false }).then(
     () => "",
     () => " It may be stale: this member could not confirm that it is up to date.",
   );
-  let written = 0;
-  const receive = async ({ blob }) => {
+  let [written, endings] = [0, 0];
+  const receive = async ({ blob, remaining_bytes }) => {
     const data = fromBase64(blob);
     await file.write(data);
     written += data.length;
+    if (!remaining_bytes) endings += 1;
     say(`${size(written)} written`);
   };
   try {
     await stream("maintenance/snapshot", [{}], receive, signal);
     signal.throwIfAborted();
+    // Two messages say that no bytes remain: the last part of the file, and its checksum.
+    if (endings < 2) throw new Error(`The response ended early, after ${size(written)}.`);
     await file.close();
   } catch (error) {
     await file.drop();
     if (signal.aborted) tell("Stopped; no snapshot was saved.");
-    throw error;
+    throw signal.aborted ? error : new Error(`${error.message} No snapshot was saved.`);
   }
   return { done: `The snapshot's size is ${size(written)}.${doubt}` };
 }

@@ -1,11 +1,12 @@
 // The history of a key: what changed it and when, and restoring an old value.
 
-import { call, isLacking, isOutOfRange, range, times } from "./api.js";
+import { call, isLacking, isOutOfRange, range, times, unless } from "./api.js";
 import { equal, show, toBase64 } from "./bytes.js";
-import { button, failure, h, note, once, replace, since, statusLine } from "./dom.js";
+import { actions, button, failure, h, note, once, replace, since, statusLine } from "./dom.js";
 import { restore } from "./edit.js";
-import { counted, time } from "./format.js";
+import { counted, fromNanos, time } from "./format.js";
 import { may, permissions } from "./permissions.js";
+import { lostInRestore } from "./refusals.js";
 import { addressOf } from "./route.js";
 import { pairDiff } from "./value.js";
 
@@ -13,18 +14,10 @@ const PAGE = 50;
 
 /** Changes of a key before a revision, the newest first: `{changes, more, compacted, restores}`. */
 async function historyOf(key, before, signal) {
-  try {
-    const reply = await call("timeline/history", { key: toBase64(key), before_revision: before, limit: PAGE }, { signal });
-    const changes = (reply.changes ?? []).map((change) => ({
-      revision: Number(change.revision),
-      deleted: Boolean(change.deleted),
-      time: change.time_ns ? Number(change.time_ns) / 1e6 : null,
-    }));
-    return { changes, more: Boolean(reply.more), compacted: Number(reply.compact_revision), restores: reply.restores };
-  } catch (error) {
-    if (!isLacking(error)) throw error;
-    return walkBack(key, before, signal);
-  }
+  const reply = await call("timeline/history", { key: toBase64(key), before_revision: before, limit: PAGE }, { signal }).catch(unless(isLacking));
+  if (!reply) return walkBack(key, before, signal);
+  const changes = (reply.changes ?? []).map(({ revision, deleted, time_ns }) => ({ revision: Number(revision), deleted, time: fromNanos(time_ns) || null }));
+  return { changes, more: reply.more, compacted: Number(reply.compact_revision), restores: reply.restores };
 }
 
 /** The same from any etcd: each version leads to the one before, up to the key's creation. */
@@ -32,12 +25,7 @@ async function walkBack(key, before, signal) {
   const changes = [];
   let revision = before ? before - 1 : 0;
   while (changes.length < PAGE) {
-    let found;
-    try {
-      found = (await range({ key: toBase64(key), revision }, { signal })).pairs[0];
-    } catch (error) {
-      if (!isOutOfRange(error)) throw error;
-    }
+    const [found] = (await range({ key: toBase64(key), revision }, { signal }).catch(unless(isOutOfRange, { pairs: [] }))).pairs;
     if (!found) return { changes, more: false, compacted: 0 };
     changes.push({ revision: found.modified, deleted: false, time: null, pair: found });
     if (found.version === 1) return { changes, more: false, compacted: 0 };
@@ -91,7 +79,7 @@ export function showHistory(root, key, { chosen, signal, choose }) {
     add(found);
     const at = chosen ? all.findIndex((change) => change.revision === chosen) : 0;
     if (all[at]) await pick(at, false);
-    else replace(detail, note(chosen ? `Revision ${chosen} is compacted, or did not change this key.` : "No history is retained for this key."));
+    else replace(detail, note(chosen ? lostInRestore(found.restores, chosen) ?? `Revision ${chosen} is compacted, or did not change this key.` : "No history is retained for this key."));
   }
 
   /** Write an old value again; the key keeps its present lease. The history is then read anew, from its top. */
@@ -125,7 +113,7 @@ export function showHistory(root, key, { chosen, signal, choose }) {
       detail,
       h("h2", {}, `Revision ${change.revision}`),
       change.time && note(time(change.time)),
-      restores && h("div", { class: "actions" }, button("Restore this value", () => restoreValue(after), { kind: "primary", symbol: "refresh" })),
+      restores && actions(button("Restore this value", () => restoreValue(after), { kind: "primary", symbol: "refresh" })),
       shown,
     );
     if (told) choose(change.revision);
@@ -140,20 +128,6 @@ export function showHistory(root, key, { chosen, signal, choose }) {
   });
 
   begin().catch(fail);
-}
-
-/** The revision at a moment (milliseconds). Throws an error that says why there is none. */
-export async function revisionAt(moment) {
-  if (moment > Date.now()) throw new Error("That is in the future.");
-  try {
-    const reply = await call("timeline/revision-at", { time_ns: String(Math.round(moment)) + "000000" });
-    const [revision, oldest] = [Number(reply.revision), Number(reply.compact_revision)];
-    if (revision < oldest) throw new Error(`That is compacted; choose a later time, or a revision from ${oldest} on.`);
-    return revision;
-  } catch (error) {
-    if (!isLacking(error)) throw error;
-    throw new Error("This server does not record times; enter a revision.");
-  }
 }
 
 /** When a revision was written, as text; empty where that is not known. */

@@ -1,18 +1,19 @@
 // What the user may do, so that the page offers nothing that the server would refuse.
 // The server still enforces the permissions.
 
-import { call, session } from "./api.js";
+import { announce, call, contact, session, unless } from "./api.js";
 import { after, compare, EMPTY, equal, fromBase64, isEnd, prefixRange, startsWith } from "./bytes.js";
 
 const ALL = { root: true, read: [], write: [] };
 const NO_SUCH_USER = "etcdserver: user name not found";
-
 const POLL_MS = 5000;
 
 let known = { user: null, permissions: ALL, isFresh: false };
 for (const event of ["revoked", "interrupted", "hashchange"]) addEventListener(event, () => (known.isFresh = false), { capture: true });
 // The server announces no new rights. A failure here is left to the page's own reads to report.
-setInterval(() => session.user && !session.isAsking && !document.hidden && readPermissions({ inBackground: true, waits: false }).catch(() => {}), POLL_MS);
+const poll = () => session.user && !session.isAsking && !document.hidden && contact.hasLeader && readPermissions({ inBackground: true, waits: false }).catch(() => {});
+setInterval(poll, POLL_MS);
+document.addEventListener("written", poll);
 
 const covers = (ranges, start, end) =>
   ranges.some(([from, to]) => {
@@ -34,24 +35,30 @@ export function rangesOf(perm) {
 }
 
 /** The permissions of the user who is logged in; without auth everything is allowed. */
-export async function permissions() {
+export async function permissions(options) {
   if (!session.user) return ALL;
-  return known.isFresh && known.user === session.user ? known.permissions : readPermissions();
+  return known.isFresh && known.user === session.user ? known.permissions : readPermissions(options);
 }
+
+/** As `permissions`, without asking the server, which needs a quorum to answer. */
+export const lastPermissions = () => (known.user === session.user ? known.permissions : ALL);
 
 /** Ask the server. If the permissions have changed, the event "revoked" begins the page anew. */
 async function readPermissions(options) {
   const { user } = session;
-  let roles;
-  try {
-    ({ roles = [] } = await call("auth/user/get", { name: user }, options));
-  } catch (error) {
-    if (error.reason !== NO_SUCH_USER) throw error;
-    // The store was restored from before the user, and asks for no login.
+  // etcd tells the status only to root, or not at all.
+  const [status, own] = await Promise.all([
+    call("auth/status", {}, { ...options, inBackground: true }).catch(() => ({ enabled: true })),
+    call("auth/user/get", { name: user }, options).catch(unless(({ reason }) => reason === NO_SUCH_USER, null)),
+  ]);
+  if (user !== session.user) return permissions(options);
+  // Auth was turned off, or the store was restored from before the user and asks for no login.
+  if (!status.enabled || !own) {
     session.leave();
-    document.dispatchEvent(new Event("session"));
+    announce("session");
     return ALL;
   }
+  const { roles = [] } = own;
   const found = { root: roles.includes("root"), read: [], write: [] };
   if (!found.root) {
     for (const role of roles) {
@@ -62,7 +69,7 @@ async function readPermissions(options) {
   }
   const hasChanged = known.user === user && JSON.stringify(known.permissions) !== JSON.stringify(found);
   known = { user, permissions: found, isFresh: true };
-  if (hasChanged) document.dispatchEvent(new Event("revoked"));
+  if (hasChanged) announce("revoked");
   return found;
 }
 

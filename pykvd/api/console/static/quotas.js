@@ -1,9 +1,9 @@
 // The quotas of prefixes, on the cluster's page: their use, and dialogs to set and delete them.
 
-import { act, confirm, field, paragraphs, PREFIX } from "./act.js";
+import { act, confirm, field, keyField, NUMBER, paragraphs, PREFIX } from "./act.js";
 import { call, isLacking } from "./api.js";
 import { fromBase64, fromShown, show, toBase64 } from "./bytes.js";
-import { button, failure, h, note, table } from "./dom.js";
+import { button, cell, failure, h, note, table } from "./dom.js";
 import { count, size } from "./format.js";
 import { refill } from "./list.js";
 
@@ -36,9 +36,8 @@ export async function drawQuotas(container, admin, signal) {
 function row(quota, admin) {
   const name = nameOf(quota);
   const use = (label, used, most, write) =>
-    h(
-      "td",
-      { "data-label": label },
+    cell(
+      label,
       quota.use_hidden ? "?" : write(used),
       most > 0 && ` of ${write(most)}`,
       most > 0 && !quota.use_hidden && h("meter", { min: 0, max: most, high: most * 0.8, value: used, "aria-label": `${label} of ${name}` }),
@@ -64,7 +63,7 @@ function edit(quotas, chosen) {
   const prefix = h("input", { ...PREFIX, value: show(fromBase64(chosen?.prefix)), disabled: Boolean(chosen), placeholder: "all keys", oninput: showPresent });
   const most = h("input", { type: "number", min: 0, step: "any", placeholder: "no limit" });
   const unit = h("select", {}, UNITS.map(([text, value]) => h("option", { value, selected: text === "MB" }, text)));
-  const keys = h("input", { type: "number", min: 1, placeholder: "no limit" });
+  const keys = h("input", { ...NUMBER, placeholder: "no limit" });
   const warn = h("input", { type: "checkbox" });
   const replaced = h("p", { class: "answer", role: "status" });
   const typed = () => (chosen ? (chosen.prefix ?? "") : toBase64(fromShown(prefix.value)));
@@ -84,7 +83,7 @@ function edit(quotas, chosen) {
   async function write({ signal }) {
     const bytes = Math.round(most.value * unit.value);
     // To the server, 0 means no limit.
-    if (most.value && !bytes) throw new Error("The maximum size must be at least one byte. Leave it empty for no limit.");
+    if (most.value && !(bytes > 0 && bytes <= NUMBER.max)) throw new Error("The maximum size must be at least one byte, and at most 9,000 TB. Leave it empty for no limit.");
     const shown = limits(present());
     quotas = await listQuotas(signal);
     if (limits(present()) !== shown) {
@@ -98,7 +97,7 @@ function edit(quotas, chosen) {
   showPresent();
   const content = [
     paragraphs("It limits the live keys with the prefix, and the bytes of these keys and their values. Writes over the quota are rejected; deleting and shrinking always succeed, and existing keys may grow a little."),
-    field("Prefix", prefix),
+    keyField("Prefix", prefix),
     replaced,
     h("div", { oninput: () => (isTouched = true) }, field("Maximum size", most), field("Unit ", unit), field("Maximum keys", keys), h("label", {}, warn, " Only warn in the log and the metrics")),
   ];

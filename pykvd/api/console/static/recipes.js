@@ -1,7 +1,6 @@
-// Reads what leased keys mean to the client's recipes: who holds a lock, and which job has a claim.
-// The rules are those of line.py and queue.py in pykvd/client/recipes.
+// Reads who holds a lock, a semaphore or an election, by the rules of pykvd/client/locks/line.py.
 
-import { equal, fromBase64, prefixRange, startsWith, toBase64, toText } from "./bytes.js";
+import { equal, fromLetters, prefixRange, startsWith, toLetters } from "./bytes.js";
 import { readKeys, scan, sizeOf } from "./scan.js";
 
 /** How much one refresh reads below a name, where there may be any amount of data. */
@@ -9,11 +8,6 @@ const KEYS = 10000;
 const BYTES = 2 * 1024 * 1024;
 
 const CONTENDER = /^(?<prefix>.+?\/)(?:of-(?<places>\d{1,19})\/(?:[0-9a-f]{16}\/)?)?(?<lease>-?[0-9a-f]{1,16})$/s;
-const MARK = /__(claims|delays)\//;
-
-/** One character for each byte, so that patterns fit any key. */
-const toLetters = (bytes) => atob(toBase64(bytes));
-const fromLetters = (text) => fromBase64(btoa(text));
 
 /** `{prefix, places, lease}` if a key has the form of a contender's; a lock has one place. */
 function contender(key) {
@@ -31,12 +25,6 @@ export const isContender = (key, lease) => lease !== "0" && contender(key)?.leas
 export function contested(leases) {
   const found = leases.flatMap(({ id, keys }) => keys.map(contender).filter((each) => each?.lease === id));
   return [...new Set(found.map(({ prefix }) => toLetters(prefix)))].sort().map(fromLetters);
-}
-
-/** Orders leases where not all are shown: contenders first, and the delays of jobs, which can be many, last. */
-export function rank(id, keys) {
-  if (keys.some((key) => isContender(key, id))) return 0;
-  return keys.some((key) => toLetters(key).includes("__delays/")) ? 2 : 1;
 }
 
 /** `{pairs, partial}`: the keys below a prefix; if they are too many, the first ones and those of `leases`. */
@@ -80,33 +68,4 @@ export async function line(prefix, leases, alive, signal) {
   const firstWaiter = contenders.findIndex((each, at) => blocker || at >= places || each.places !== places);
   const held = firstWaiter < 0 ? contenders.length : firstWaiter;
   return { places, holders: contenders.slice(0, held), waiters: contenders.slice(held), blocker, partial };
-}
-
-/** A lease's keys as `{key, job}`, the marks of queues first. `job` is the item that a mark hides; each comes once. */
-export function withJobs(keys) {
-  const marks = new Map();
-  const others = [];
-  for (const key of keys) {
-    const letters = toLetters(key);
-    const job = letters.replace(MARK, "");
-    if (job === letters || !job) others.push({ key });
-    else marks.set(job, { key, job: fromLetters(job) });
-  }
-  return [...marks.values(), ...others];
-}
-
-/** A map from each `{key, job}` to "claimed", "delayed" or "gone"; without the marks that have ended. */
-export async function jobStates(marks, signal) {
-  const pairs = await readKeys(marks.flatMap(({ key, job }) => [{ key }, { key: job, keys_only: true }]), { signal });
-  const states = new Map();
-  marks.forEach((each, at) => {
-    const [mark, item] = pairs.slice(2 * at, 2 * at + 2);
-    if (mark) states.set(each, stateOf(mark, item));
-  });
-  return states;
-}
-
-function stateOf(mark, item) {
-  if (!item || mark.created < item.created) return "gone";
-  return mark.created === item.created || toText(mark.value) === "delayed" ? "delayed" : "claimed";
 }

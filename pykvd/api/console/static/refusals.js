@@ -6,7 +6,7 @@ const QUORUM = "Start the members that are down; the banner above the page names
 const WORDS = {
   "has been compacted": "That part of the history is compacted. Choose a later time or revision.",
   "future revision": "That is a future revision. Choose an earlier one.",
-  "database space exceeded": "The store is full. The Cluster page has the steps that free space.",
+  "database space exceeded": "The store is full. The Cluster page says how to free space.",
   "request is too large": "This is more than the server takes in one request. Make it smaller, or raise --max-request-bytes.",
   "lease not found": "The lease has ended. Choose another lease, or none.",
   "too large lease TTL": "The TTL is too long. Enter a shorter one.",
@@ -27,4 +27,10 @@ export function explain(reason, user) {
   if (reason === "etcdserver: permission denied") return `The roles of ${user || "this user"} do not allow this. The Access page shows what they allow.`;
   const known = Object.keys(WORDS).find((part) => reason.includes(part));
   return known ? WORDS[known] : reason.replace(/^(?:etcdserver|pykvd): (.)(.*?)\.?$/s, (_, first, rest) => `${first.toUpperCase()}${rest}.`);
+}
+
+/** Why a revision cannot be read, if one of the `restores` has skipped it. */
+export function lostInRestore(restores = [], revision) {
+  const found = restores.find((each) => Number(each.backup_revision) < revision && revision < Number(each.revision));
+  return found && `Revision ${revision} was lost when a backup of revision ${found.backup_revision} was restored as revision ${found.revision}.`;
 }

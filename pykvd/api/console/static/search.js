@@ -1,7 +1,7 @@
 // Finds keys: those that begin with a text at once, those that contain it by scanning in batches.
 
 import { between, range } from "./api.js";
-import { after, show, toText } from "./bytes.js";
+import { after, fromShown, show, toText } from "./bytes.js";
 import { button, failure, h, replace, statusLine } from "./dom.js";
 import { count, counted } from "./format.js";
 import { permissions, readableBelow } from "./permissions.js";
@@ -17,17 +17,17 @@ const link = (key, query) => h("li", {}, h("a", { href: addressOf(key, false, qu
 const keys = (bounds, limit, revision, signal) => range({ ...between(...bounds), limit, keys_only: true, revision }, { signal });
 
 /** Fill `root` with the keys that begin with `text`, and those below `within` that contain it. Resolves when the first is known. */
-export async function search(root, text, { within, revision, signal, query }) {
-  const begin = h("div", {});
-  const hold = h("div", {});
+export async function search(root, text, options) {
+  const begin = h("div");
+  const hold = h("div");
   replace(root, begin, hold);
-  const fail = (error) => signal.aborted || replace(root, failure(error));
-  const scanning = holding(hold, text, within, revision, signal, query).catch(fail);
-  await beginning(begin, text, revision, signal, query).catch(fail);
+  const fail = (error) => options.signal.aborted || replace(root, failure(error));
+  const scanning = holding(hold, text, options).catch(fail);
+  await beginning(begin, fromShown(text), options).catch(fail);
   if (!begin.firstChild) await scanning;
 }
 
-async function beginning(root, text, revision, signal, query) {
+async function beginning(root, text, { revision, signal, query }) {
   const found = { count: 0, pairs: [] };
   for (const bounds of readableBelow(await permissions(), text)) {
     const part = await keys(bounds, SHOWN, revision, signal);
@@ -43,8 +43,8 @@ async function beginning(root, text, revision, signal, query) {
   );
 }
 
-async function holding(root, text, within, revision, signal, query) {
-  const needle = toText(text).toLowerCase();
+async function holding(root, text, { within, revision, signal, query }) {
+  const needle = text.toLowerCase();
   const state = statusLine();
   const list = h("ul", { class: "links" });
   const more = button("Continue searching", () => read().catch((error) => signal.aborted || replace(root, failure(error))));

@@ -1,16 +1,20 @@
 // Recognises, checks and highlights JSON and YAML. Highlighting also works on text that is broken.
 
-import { arrive } from "./arrive.js";
 import { h } from "./dom.js";
 
 export const TOKENS = /"(?:[^"\\\n]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 
-export const yamlLibrary = () => arrive(() => import("./vendor/js-yaml.js"));
+/** A bracket before a word begins a section of INI or TOML instead. */
+const JSON_START = /^\s*(\{|(\[\s*)+([\]{"]|(-?[\d.e+]+|true|false|null)\s*([,\]]|$)|$))/;
+
+/** Load the library. As in start.js, a failed load is repeated. */
+export const yamlLibrary = (tries = 10) =>
+  import("./vendor/js-yaml.js").catch((error) => (tries ? new Promise((resolve) => setTimeout(resolve, 300)).then(() => yamlLibrary(tries - 1)) : Promise.reject(error)));
 
 /** "JSON", "YAML" or "Text", by the extension of `name` or else by how the text begins. */
 export function languageOf(text, name = "") {
   if (/\.ya?ml$/i.test(name)) return "YAML";
-  if (/\.json$/i.test(name) || /^\s*[[{]/.test(text)) return "JSON";
+  if (/\.json$/i.test(name) || JSON_START.test(text)) return "JSON";
   const first = text.slice(0, 4096).split("\n").find((line) => !/^\s*(#|$)/.test(line)) ?? "";
   return /^\s*(---|- |("[^"]*"|'[^']*'|[\w./-]+):(\s|$))/.test(first) ? "YAML" : "Text";
 }

@@ -1,13 +1,14 @@
 // Rename, copy, upload, export and import: what each asks for, and the plan that it makes.
 
-import { act, field, paragraphs } from "./act.js";
+import { act, field, keyField, paragraphs } from "./act.js";
 import { between, range } from "./api.js";
-import { after, compare, concat, endsWith, equal, fromText, prefixRange, show, startsWith, toBase64, typable } from "./bytes.js";
+import { after, compare, concat, EMPTY, endsWith, equal, fromShown, fromText, prefixRange, show, startsWith, toBase64 } from "./bytes.js";
 import { change } from "./changes.js";
 import { download, h, replace } from "./dom.js";
 import { consent } from "./edit.js";
 import { FORMATS, readExport, writeExport } from "./exports.js";
 import { count, counted, size } from "./format.js";
+import { foldersOf } from "./level.js";
 import { some } from "./list.js";
 import { readKeys, scan, sizeOf } from "./scan.js";
 
@@ -69,17 +70,16 @@ async function leftBehind(source, targets) {
 export async function relocate(path, { separator, renames }) {
   const folder = Boolean(separator);
   const action = renames ? "Rename" : "Copy";
-  const given = typable(path);
-  const name = h("input", { value: given.text, required: true, spellcheck: "false" });
+  const name = h("input", { value: show(path), required: true });
   const typed = () => {
-    const bytes = given.read(name.value);
+    const bytes = fromShown(name.value);
     // A folder stays one: else its new name would run into the names of its keys.
     return folder && endsWith(path, separator) && !endsWith(bytes, separator) ? concat(bytes, separator) : bytes;
   };
   const source = folder ? prefixRange(path) : [path, after(path)];
   const prepare = async (signal) => {
     const target = typed();
-    if (name.value === given.text || equal(target, path)) throw new Error("Enter another name.");
+    if (equal(target, path)) throw new Error("Enter another name.");
     const { pairs, revision } = await readAll(source, signal);
     const keys = pairs.map(({ key }) => concat(target, key.subarray(path.length)));
     const now = await current(keys, signal);
@@ -91,7 +91,7 @@ export async function relocate(path, { separator, renames }) {
     return renames ? { steps, revision, ranges: [source], notes, check: () => leftBehind(source, keys) } : { steps, notes };
   };
   const wider = folder && renames && consent(path, separator).label;
-  return (await change(`${action} ${show(path)}`, [field(folder ? "New prefix" : "New name", name), wider], action, prepare)) && typed();
+  return (await change(`${action} ${show(path)}`, [keyField(folder ? "New prefix" : "New name", name), wider], action, prepare)) && typed();
 }
 
 /** Write files as keys below a folder, or one file as the value of a key. */
@@ -107,29 +107,46 @@ export function upload(path, { folder }) {
   return change(`Upload to ${show(path) || "the root"}`, content, "Upload", prepare);
 }
 
-/** Write the keys of an export, which must all lie below `prefix`. */
+/** The folder from which the `pairs` of a file were probably exported: the one that it is named after, or else the deepest. */
+function sourceOf(pairs, file, separator) {
+  const common = foldersOf(pairs[0].key, separator).filter((folder) => pairs.every(({ key }) => startsWith(key, folder)));
+  return common.findLast((folder) => file.name.replace(/\.\w+$/, "") === fileName(folder)) ?? common.at(-1);
+}
+
+/** Steps that delete the `pairs` without a lease that are not `wanted`. */
+function pruning(pairs, wanted) {
+  const kept = byKey(wanted);
+  const all = [...wanted, ...pairs.filter(({ key }) => !kept.has(toBase64(key)))].sort((a, b) => compare(a.key, b.key));
+  return all.flatMap((old, at) => (old.lease === "0" ? { key: old.key, old, value: null, follows: all[at - 1]?.lease === "0" } : []));
+}
+
+/** Write the keys of an export below `prefix`. */
 export function importInto(prefix, separator) {
-  const input = h("input", { type: "file", required: true });
+  const source = h("input");
+  const input = h("input", { type: "file", required: true, onchange: () => (source.value = "") });
   const { label } = consent(prefix, separator);
-  const wider = h("div", {});
+  const wider = h("div");
   const prune = h("input", { type: "checkbox", onchange: () => replace(wider, prune.checked && label) });
   const prepare = async (signal) => {
     const [file] = input.files;
     if (file.size > BYTES_MAX) throw tooMuch();
-    const wanted = await readExport(file);
-    if (!wanted.length) throw new Error(`${file.name} has no keys.`);
-    if (wanted.length > KEYS_MAX) throw tooMuch();
-    const outside = wanted.find(({ key }) => !startsWith(key, prefix));
-    if (outside) throw new Error(`${file.name}, line ${outside.line}: ${show(outside.key)} is not below ${show(prefix)}. Import the file in a folder that holds all its keys.`);
+    const read = await readExport(file);
+    if (!read.length) throw new Error(`${file.name} has no keys.`);
+    if (read.length > KEYS_MAX) throw tooMuch();
+    if (!read.some(({ key }) => startsWith(key, prefix))) source.value ||= show(sourceOf(read, file, separator) ?? EMPTY);
+    const from = source.value ? fromShown(source.value) : prefix;
+    const outside = read.find(({ key }) => !startsWith(key, from));
+    if (outside) throw new Error(`${file.name}, line ${outside.line}: ${show(outside.key)} is not below ${show(from)}. Enter a prefix that all its keys have, or import it in All keys.`);
+    const wanted = read.map(({ key, value }) => ({ key: concat(prefix, key.subarray(from.length)), value }));
     const plan = await writing(wanted, signal);
+    plan.notice = !equal(from, prefix) && `The prefix ${show(from)} of the file's keys becomes ${show(prefix) || "empty"}. Go back to replace another.`;
     if (!prune.checked) return plan;
     const { pairs, revision } = await readAll(prefixRange(prefix), signal);
-    const kept = byKey(wanted);
-    const gone = pairs.filter(({ key, lease }) => lease === "0" && !kept.has(toBase64(key))).map((old) => ({ key: old.key, old, value: null }));
-    return { ...plan, steps: [...plan.steps, ...gone], revision, ranges: [prefixRange(prefix)] };
+    return { ...plan, steps: [...pruning(pairs, wanted), ...plan.steps], revision, ranges: [prefixRange(prefix)] };
   };
   const fields = [
     field("File from the console or from pykvctl export: JSON, YAML or JSON Lines", input),
+    keyField("Prefix to replace, if the file is from another folder", source),
     h("label", {}, prune, ` Delete the keys ${prefix.length ? `below ${show(prefix)} ` : ""}that the file does not have, except those with a lease`),
     wider,
   ];

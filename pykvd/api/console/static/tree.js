@@ -1,7 +1,7 @@
 // The tree of keys: levels that are read when they are opened, page by page, and kept up to date.
 
-import { below, counts, isFinal, isFuture } from "./api.js";
-import { after, compare, equal, prefixEnd, show, toBase64 } from "./bytes.js";
+import { below, between, counts, isFinal, isFuture } from "./api.js";
+import { after, compare, EMPTY, equal, isEnd, prefixEnd, show, toBase64 } from "./bytes.js";
 import { failure, h, icon } from "./dom.js";
 import { count, counted } from "./format.js";
 import { foldersOf, page, pageBefore, rowOf, ROWS } from "./level.js";
@@ -17,21 +17,11 @@ const idOf = ({ folder, path }) => `${folder ? "folder" : "key"} ${toBase64(path
 
 class Row {
   constructor(level, { folder, path, pair, keys }) {
-    this.level = level;
-    this.folder = folder;
-    this.path = path;
-    this.pair = pair;
-    this.child = null;
+    Object.assign(this, { level, folder, path, pair, child: null });
     this.badge = h("span", { class: "badge" });
     this.name = show(path.subarray(level.prefix.length));
-    this.line = h(
-      "div",
-      { class: "row" },
-      folder ? icon("chevron") : h("span", { class: "icon" }),
-      icon(folder ? "folder" : "key"),
-      h("span", { class: "name" }, this.name),
-      this.badge,
-    );
+    const icons = folder ? [icon("chevron"), icon("folder")] : [h("span", { class: "icon" }), icon("key")];
+    this.line = h("div", { class: "row" }, icons, h("span", { class: "name" }, this.name), this.badge);
     this.element = h(
       "li",
       {
@@ -54,10 +44,6 @@ class Row {
     const leased = this.pair.lease !== "0";
     this.badge.replaceChildren(...(leased ? [icon("clock")] : []));
     this.badge.title = leased ? "has a lease" : "";
-  }
-
-  get id() {
-    return idOf(this);
   }
 
   /** Apply a write, unless the row has a newer one. */
@@ -99,14 +85,7 @@ class Row {
 
 class Level {
   constructor(tree, prefix, list, depth) {
-    this.tree = tree;
-    this.prefix = prefix;
-    this.list = list;
-    this.depth = depth;
-    this.rows = [];
-    this.from = null;
-    this.next = null;
-    this.revision = 0;
+    Object.assign(this, { tree, prefix, list, depth, rows: [], from: null, next: null, revision: 0 });
     /** The most rows: the pages that the user has read, and one for what others write. */
     this.maxRows = ROWS;
     this.fading = 0;
@@ -151,8 +130,7 @@ class Level {
   }
 
   async read(from) {
-    const { separator, revision, signal } = this.tree;
-    const found = await page(this.prefix, { separator, revision, signal, from: from ?? this.next });
+    const found = await page(this.prefix, { ...this.tree.reading, from: from ?? this.next });
     if (from) {
       this.rows = [];
       this.maxRows = ROWS;
@@ -171,8 +149,7 @@ class Level {
   }
 
   async readEarlier() {
-    const { separator, revision, signal } = this.tree;
-    const found = await pageBefore(this.prefix, { separator, revision, signal, before: this.from });
+    const found = await pageBefore(this.prefix, { ...this.tree.reading, before: this.from });
     const rows = found.rows.map((each) => new Row(this, each));
     this.rows.unshift(...rows);
     this.maxRows += ROWS;
@@ -206,7 +183,7 @@ class Level {
   }
 
   ask(ranges) {
-    return counts(ranges, 0, { signal: this.tree.signal }).catch(() => []);
+    return counts(ranges, this.tree.signal).catch(() => []);
   }
 
   /** Count all that is shown here; if a count does not match, read it again. */
@@ -215,7 +192,7 @@ class Level {
     const named = new Set(folders.map((row) => toBase64(row.path)));
     // A key whose name is that of a folder is counted with the folder.
     const keys = this.rows.filter((row) => !row.folder && !named.has(toBase64(row.path))).length;
-    const whole = { key: toBase64(this.from ?? after(this.prefix)), range_end: toBase64(this.next ?? prefixEnd(this.prefix)) };
+    const whole = between(this.from ?? after(this.prefix), this.next ?? prefixEnd(this.prefix));
     const found = await this.ask([...folders.map((row) => below(row.path)), ...(this.fixed ? [] : [whole])]);
     if (!found.length) return;
     this.hold(folders, found);
@@ -226,10 +203,7 @@ class Level {
   /** Read what is shown again, and change what differs. */
   async refresh() {
     if (this.fixed || this.loading || this.refreshing) return;
-    this.refreshing = this.mend().finally(() => {
-      this.refreshing = null;
-    });
-    await this.refreshing;
+    await (this.refreshing = this.mend().finally(() => (this.refreshing = null)));
   }
 
   /** Read what is shown again after a break, whatever other reads are under way: they may be from before it. */
@@ -247,18 +221,17 @@ class Level {
   }
 
   async mend() {
-    const { separator, revision, signal } = this.tree;
     const rows = [];
     let found = { next: this.from };
     do {
-      found = await page(this.prefix, { separator, revision, signal, from: found.next });
+      found = await page(this.prefix, { ...this.tree.reading, from: found.next });
       rows.push(...found.rows);
     } while (found.next && rows.length < this.rows.length);
-    const old = new Map(this.rows.map((row) => [row.id, row]));
+    const old = new Map(this.rows.map((row) => [idOf(row), row]));
     const added = [];
     this.rows = rows.map((each) => {
       const row = old.get(idOf(each)) ?? new Row(this, each);
-      if (!old.delete(row.id)) added.push(row);
+      if (!old.delete(idOf(row))) added.push(row);
       else if (each.pair) row.show(each.pair);
       return row;
     });
@@ -329,13 +302,8 @@ class Level {
       start = prefixEnd(row.path);
     }
     const end = this.next ?? prefixEnd(this.prefix);
-    const open = end.length === 1 && end[0] === 0;
-    if (open || compare(start, end) < 0) ranges.push([start, end]);
-    return ranges.map(([key, range_end]) => ({
-      level: this,
-      key: toBase64(key.length ? key : new Uint8Array(1)),
-      range_end: toBase64(range_end),
-    }));
+    if (isEnd(end) || compare(start, end) < 0) ranges.push([start, end]);
+    return ranges.map(([key, end]) => ({ level: this, ...between(key.length ? key : after(EMPTY), end) }));
   }
 
   /** Apply the put or deletion of a key. */
@@ -376,12 +344,8 @@ class Level {
  * At a `revision` other than 0 the tree is that of the past, which only a restore changes.
  */
 export class Tree {
-  constructor({ select, separator, revision = 0 }) {
-    this.select = select;
-    this.separator = separator;
-    this.revision = revision;
-    this.controller = new AbortController();
-    this.signal = this.controller.signal;
+  constructor({ select, separator, revision, signal }) {
+    Object.assign(this, { select, separator, revision, signal, reading: { separator, revision, signal } });
     this.element = h("ul", { role: "tree", class: "tree", "aria-label": "Keys", tabindex: 0 });
     this.element.addEventListener("click", (event) => this.click(event));
     this.element.addEventListener("keydown", (event) => this.press(event));
@@ -394,37 +358,20 @@ export class Tree {
       ranges: () => this.ranges(),
       isPast: revision > 0,
     });
-    this.timer = setTimeout(() => this.poll(), POLL_MS);
-    this.interrupt = () => {
-      this.interrupted = true;
-    };
-    document.addEventListener("contact", this.interrupt);
+    setTimeout(() => this.poll(), POLL_MS);
+    document.addEventListener("contact", () => (this.interrupted = true), { signal: this.signal });
   }
 
   /** Show all keys, or these rows: what the user may read. */
   async start(roots) {
-    this.element.replaceChildren();
-    this.levels.clear();
-    if (!roots) {
-      this.root = this.level(new Uint8Array(), this.element, 1);
-      await this.root.load();
-    } else {
-      this.root = this.level(new Uint8Array(), this.element, 1);
-      this.root.next = new Uint8Array();
-      this.root.ranges = () => [];
-      this.root.fixed = true;
-      this.root.rows = roots.map((each) => new Row(this.root, each));
+    this.root = this.level(EMPTY, this.element, 1);
+    if (roots) {
+      Object.assign(this.root, { next: EMPTY, ranges: () => [], fixed: true, rows: roots.map((each) => new Row(this.root, each)) });
       this.element.append(...this.root.rows.map((row) => row.element));
-      await this.root.count(this.root.rows);
     }
+    await (roots ? this.root.count(this.root.rows) : this.root.load());
     const folders = this.root.rows.filter((row) => row.folder);
     if (folders.length === 1 && this.root.rows.length === 1) await this.expand(folders[0]);
-  }
-
-  stop() {
-    this.controller.abort();
-    clearTimeout(this.timer);
-    document.removeEventListener("contact", this.interrupt);
   }
 
   level(prefix, list, depth) {
@@ -460,6 +407,7 @@ export class Tree {
   }
 
   async poll() {
+    if (this.signal.aborted) return;
     this.interrupted = false;
     const begun = performance.now();
     if (!this.revision && !document.hidden) {
@@ -467,7 +415,7 @@ export class Tree {
     }
     // Counting is slow on a large etcd, so it is done less often there; waiting for a server does not count.
     const taken = this.interrupted ? 0 : performance.now() - begun;
-    if (!this.signal.aborted) this.timer = setTimeout(() => this.poll(), Math.max(POLL_MS, 20 * taken));
+    setTimeout(() => this.poll(), Math.max(POLL_MS, 20 * taken));
   }
 
   async expand(row) {
@@ -512,9 +460,9 @@ export class Tree {
         await level.load(each);
         row = find();
       }
-      if (!row && isFolder && !this.revision) {
+      if (!row && isFolder && !this.revision && rowOf({ key: after(each) }, level.prefix, this.separator).folder) {
         // It is newer than the level. A folder without keys goes away when they are counted.
-        level.apply({ type: "PUT", pair: { key: after(path), lease: "0", modified: 0 } });
+        level.apply({ type: "PUT", pair: { key: after(each), lease: "0", modified: 0 } });
         row = find();
       }
       if (!row) return;
@@ -563,17 +511,11 @@ export class Tree {
   click(event) {
     const item = event.target.closest('[role="treeitem"]');
     if (!item || !this.element.contains(item)) return;
-    if (item.load) {
-      item.load();
-      return;
-    }
-    const row = item.row;
-    if (row.folder && event.target.closest(".icon-chevron")) {
-      if (row.open) this.collapse(row);
-      else this.expand(row);
-      return;
-    }
-    if (row.folder && row.open && item.getAttribute("aria-selected") === "true") this.collapse(row);
+    const { row } = item;
+    const isToggle = event.target.closest(".icon-chevron");
+    if (item.load) item.load();
+    else if (row.open && (isToggle || item.ariaSelected === "true")) this.collapse(row);
+    else if (isToggle) this.expand(row);
     else this.choose(row);
   }
 
@@ -592,8 +534,8 @@ export class Tree {
         else this.step(item.parentElement.closest('[role="treeitem"]') ?? item, 0);
       },
       Enter: () => (item.load ? this.loadMore(item) : this.choose(row)),
-      " ": () => (item.load ? this.loadMore(item) : this.choose(row)),
     };
+    moves[" "] = moves.Enter;
     if (!moves[event.key]) return;
     event.preventDefault();
     moves[event.key]();

@@ -1,8 +1,8 @@
 // A value as people read it: JSON, YAML, text, hexadecimal, or what Kubernetes stores.
 
-import { EMPTY, equal, fromText, hexDump, show, startsWith, toText } from "./bytes.js";
+import { EMPTY, equal, hexDump, show, startsWith, toText, visible } from "./bytes.js";
 import { sideBySide } from "./diff.js";
-import { button, h, marked, note } from "./dom.js";
+import { button, facts, h, marked, note } from "./dom.js";
 import { hex, size } from "./format.js";
 import { highlight, jsonFault, languageOf, TOKENS, yamlFault, yamlLibrary } from "./syntax.js";
 
@@ -107,26 +107,21 @@ function kubernetes(bytes) {
   };
 }
 
-/** Show a long text a piece at a time: browsers are slow with megabytes at once. */
-function pieces(text, paint, unit = 1) {
+/** Show a long text, or bytes, `length` units at a time: browsers are slow with megabytes at once. */
+function pieces(text, paint, length = PIECE) {
   const block = h("pre", { class: "value", tabindex: 0, "aria-label": "Value" });
-  const element = h("div", {}, block);
   let shown = 0;
-  const more = button("", () => add());
-  const add = () => {
+  const more = button("", add);
+  function add() {
     // A CRLF stays in one piece.
-    const end = shown + PIECE + (text.startsWith("\r\n", shown + PIECE - 1) ? 1 : 0);
-    const piece = text.slice(shown, end);
-    for (const part of [paint(piece, { start: !shown, end: end >= text.length })].flat()) block.append(part);
-    shown += piece.length;
-    if (shown >= text.length) more.remove();
-    else {
-      more.textContent = `Show more (${size((text.length - shown) * unit)} left)`;
-      element.append(more);
-    }
-  };
+    const end = shown + length + (text.startsWith?.("\r\n", shown + length - 1) ? 1 : 0);
+    for (const part of [paint(text.slice(shown, end), { at: shown, start: !shown, end: end >= text.length })].flat()) block.append(part);
+    shown = end;
+    more.hidden = shown >= text.length;
+    more.textContent = `Show more (${size(text.length - shown)} left)`;
+  }
   add();
-  return element;
+  return h("div", {}, block, more);
 }
 
 /** JSON as YAML. Parsing would round numbers, and merge or reorder names, so placeholders stand in for both. */
@@ -158,17 +153,11 @@ export function preview(bytes) {
   if (text === undefined) return show(bytes.subarray(0, PREVIEW)) + more;
   // Spaces at the ends stay, so that they are marked.
   const squeeze = (run, at, all) => (at && at + run.length < all.length ? " " : run.replace(/[\r\n]/g, ""));
-  return show(fromText((text + more).replace(/\s+/g, squeeze)));
+  return visible((text + more).replace(/\s+/g, squeeze));
 }
 
 function object(found) {
-  const rows = Object.entries(found).filter(([, value]) => value);
-  return h(
-    "div",
-    {},
-    h("dl", { class: "facts" }, rows.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value)))),
-    note("Kubernetes stores this object as protobuf; kubectl shows all of it."),
-  );
+  return h("div", {}, facts(Object.entries(found).filter(([, value]) => value)), note("Kubernetes stores this object as protobuf; kubectl shows all of it."));
 }
 
 /** The views that suit a value, `{name: () => element}`, the best one first. */
@@ -184,18 +173,6 @@ export function views(bytes) {
     all.Text = () => pieces(text, marked);
     if (structured || text.includes(":")) all.YAML = () => yaml(text);
   }
-  all.Hex = () => {
-    const block = h("div", {});
-    let at = 0;
-    const more = button("Show more", () => add());
-    const add = () => {
-      block.append(h("pre", { class: "value", tabindex: 0, "aria-label": "Value" }, hexDump(bytes.subarray(at, at + PIECE / 4), at)));
-      at += PIECE / 4;
-      if (at < bytes.length) block.append(more);
-      else more.remove();
-    };
-    add();
-    return block;
-  };
+  all.Hex = () => pieces(bytes, (piece, { at }) => `${hexDump(piece, at)}\n`, PIECE / 4);
   return all;
 }

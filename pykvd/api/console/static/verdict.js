@@ -6,7 +6,7 @@ import { isOutOfDate } from "./freshness.js";
 
 const POLL_MS = 10000;
 const TITLES = { ok: "Healthy", warning: "Warning", critical: "Critical", unknown: "Health unknown" };
-const NO_REPORT = { status: "unknown", summary: "The server returned no health report." };
+const NO_REPORT = { status: "unknown", headline: "The server returned no health report." };
 
 /** A text in which commands stand between backticks. */
 const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", {}, part) : part));
@@ -30,8 +30,7 @@ export function showVerdict(banner) {
     // Drawn only when it changes, so that a selected command stays selected.
     if (!report || state === shown) return;
     shown = state;
-    // Behind a gateway the verdict may come from an older member, which has no headline.
-    const { status, summary, headline = summary, findings = [] } = report;
+    const { status, headline, findings = [] } = report;
     const [worst, ...others] = findings.filter(({ severity }) => severity === "warning" || severity === "critical");
     const text = worst ? `${worst.text}${others.length ? ` (and ${others.length} more)` : ""}` : headline;
     const health = [h("strong", {}, TITLES[status]), h("span", {}, text)];
@@ -63,7 +62,14 @@ export function showVerdict(banner) {
   }
 
   const probe = () => document.hidden || probeStore();
-  for (const event of ["session", "contact", "interrupted", "visibilitychange"]) {
+  // The findings may name what only the earlier user may see.
+  for (const event of ["asking", "forget"]) {
+    document.addEventListener(event, () => {
+      [report, asked] = [NO_REPORT, asked + 1];
+      draw();
+    });
+  }
+  for (const event of ["asking", "session", "contact", "interrupted", "visibilitychange"]) {
     document.addEventListener(event, probe);
     document.addEventListener(event, look);
   }

@@ -1,11 +1,11 @@
 // Any prefix as a live table of changes. A log cannot be read again like other views: after a break it
 // continues if the store still has its history, and otherwise a row marks the gap.
 
-import { between, contact, isDenied, isOutOfRange, isSamePair, pair, range, session, streamWatch } from "./api.js";
-import { equal, fromText, prefixRange, show, startsWith, toAddress, toBase64, typable } from "./bytes.js";
-import { button, failure, h, replace, statusLine, table } from "./dom.js";
-import { count, counted, exact, time } from "./format.js";
-import { expectConfirmation, View } from "./freshness.js";
+import { between, contact, isDenied, isOutOfRange, isSamePair, pair, range, restoresOf, streamWatch, unless } from "./api.js";
+import { equal, fromShown, fromText, prefixRange, show, startsWith, toAddress, toBase64 } from "./bytes.js";
+import { button, failure, h, replace, sheet, statusLine, table } from "./dom.js";
+import { count, counted, exact, now, time } from "./format.js";
+import { expectConfirmation, signals, View } from "./freshness.js";
 import { refill } from "./list.js";
 import { may, permissions, readable, readableBelow } from "./permissions.js";
 import { addressOf } from "./route.js";
@@ -16,21 +16,16 @@ const ROWS = 300;
 const RESTORE_MARKER = fromText("\0pykvd/restored/");
 
 /** A new log of the changes below `path`. `positions` has the revision from which each range continues, by its first key. */
-const newLog = (path) => ({ path, user: session.user, rows: h("tbody", {}), seen: 0, dropped: 0, gaps: new Set(), positions: new Map(), lastChange: null, replacements: 0 });
+const newLog = (path) => ({ path, rows: h("tbody"), seen: 0, dropped: 0, gaps: new Set(), positions: new Map(), lastChange: null, replacements: 0 });
 
 /** The log outlives the page, so that going back to it continues it; but no other user gets it. */
 let log = null;
-document.addEventListener("session", () => log?.user === session.user || (log = null));
+document.addEventListener("forget", () => (log = null));
 
 /** Whether the store has a change that was seen; true if a compaction or the user's roles hide it. */
 async function hasChange({ type, kv }, signal) {
-  try {
-    const [found] = (await range({ key: toBase64(kv.key), revision: kv.modified }, { signal })).pairs;
-    return isSamePair(found, type === "DELETE" ? null : kv);
-  } catch (error) {
-    if (isOutOfRange(error) || isDenied(error)) return true;
-    throw error;
-  }
+  const found = await range({ key: toBase64(kv.key), revision: kv.modified }, { signal }).catch(unless((error) => isOutOfRange(error) || isDenied(error)));
+  return !found || isSamePair(found.pairs[0], type === "DELETE" ? null : kv);
 }
 
 const gapRow = ({ gap, at }) => h("tr", { class: "gap", "data-gap": gap }, h("td", { title: time(at) }, exact(at)), h("td", { class: "name", colspan: 4 }, gap));
@@ -48,51 +43,33 @@ function changeRow({ type, kv, at }) {
   );
 }
 
-export function mount(root, route, { go }) {
-  let controller = new AbortController();
+export function mount(root, mounted, route, go) {
+  const nextSignal = signals(mounted);
   let paused = false;
+  let seenBeforePause = 0;
   const held = [];
   let view = null;
   const state = statusLine();
   const limits = h("p", { class: "note limits" });
-  const changes = h("div", {});
-  const foot = h("tfoot", {});
+  const changes = h("div");
+  const foot = h("tfoot");
   const prefix = h("input", { "aria-keyshortcuts": "/", "aria-label": "Prefix", placeholder: "all keys", spellcheck: "false" });
   const pause = button("Pause", () => {
     paused = !paused;
+    seenBeforePause = log.seen;
     pause.textContent = paused ? "Resume" : "Pause";
     if (!paused) held.splice(0).forEach(add);
     told();
   });
-  const form = h(
-    "form",
-    {
-      class: "line",
-      onsubmit: (event) => {
-        event.preventDefault();
-        go(`#/watch/${toAddress(typable(route.path).read(prefix.value))}`);
-      },
-    },
-    h("label", {}, "Keys with the prefix ", prefix),
-    button("Watch", undefined, { type: "submit", kind: "primary" }),
-    pause,
-    button("Clear", clear),
-  );
-  replace(
-    root,
-    h(
-      "div",
-      { class: "sheet" },
-      h("h1", {}, "Watch"),
-      form,
-      limits,
-      state,
-      changes,
-    ),
-  );
+  const onsubmit = (event) => {
+    event.preventDefault();
+    go(`#/watch/${toAddress(fromShown(prefix.value))}`);
+  };
+  const form = h("form", { class: "line", onsubmit }, h("label", {}, "Keys with the prefix ", prefix), button("Watch", null, { type: "submit", kind: "primary" }), pause, button("Clear", clear));
+  sheet(root, "Watch", form, limits, state, changes);
 
   const told = () => {
-    const late = held.length ? `, ${count(held.length)} of them since the pause` : "";
+    const late = paused && log.seen > seenBeforePause ? `, ${count(log.seen - seenBeforePause)} of them since the pause` : "";
     state.textContent = log.seen ? `${counted(log.seen, "change")} seen${late}` : "Waiting for changes …";
     const text = `Not shown: ${counted(log.dropped, "earlier change")}. The table keeps the newest ${ROWS} rows; each key's history has more.`;
     refill(foot, log.dropped + log.gaps.size > 0 && h("tr", { class: "gap" }, h("td", { class: "name", colspan: 5 }, [text, ...log.gaps].join(" "))));
@@ -113,6 +90,7 @@ export function mount(root, route, { go }) {
 
   /** Show a change or a gap, or hold it while the table is paused. */
   function add(entry) {
+    entry.at ??= now();
     if (paused) {
       if (held.push(entry) > ROWS) drop(held.shift().gap);
       return;
@@ -124,7 +102,7 @@ export function mount(root, route, { go }) {
   /** The ranges of the prefix that the user may watch; says so if that is not all of it. */
   async function permitted(signal) {
     // A watch does not ask for a login; a read does.
-    await range({ key: "AA==", count_only: true, serializable: true }, { signal }).catch((error) => isDenied(error) || Promise.reject(error));
+    await range({ key: "AA==", count_only: true, serializable: true }, { signal }).catch(unless(isDenied));
     const allowed = await permissions();
     signal.throwIfAborted();
     const ranges = readableBelow(allowed, route.path);
@@ -134,17 +112,19 @@ export function mount(root, route, { go }) {
     return ranges.map((bounds) => between(...bounds));
   }
 
-  /** Start from the present if the store is not the one whose changes the table has. */
+  /** If the store is not the one whose changes the table has, go on from its restore, or else from the present. */
   async function checkHistory(ranges, signal) {
     if (log.positions.size) {
       // A linearizable read shows a store that went back; `contact` then counts it.
-      await range({ key: ranges[0].key, count_only: true }, { signal });
-      const continues = log.replacements === contact.replacements && (!log.lastChange || (await hasChange(log.lastChange, signal)));
+      const { revision } = await range({ key: ranges[0].key, count_only: true }, { signal });
+      const reached = Math.max(...log.positions.values());
+      const restored = Number((await restoresOf(ranges[0].key, signal)).find((each) => each.revision >= reached)?.revision ?? 0);
+      const continues = !restored && log.replacements === contact.replacements && (!log.lastChange || (await hasChange(log.lastChange, signal)));
       signal.throwIfAborted();
       if (!continues) {
-        log.positions.clear();
+        log.positions = new Map(ranges.map(({ key }) => [key, (restored || revision) + 1]));
         log.lastChange = null;
-        add({ gap: "The store was restored or replaced. It may not have the changes below.", at: Date.now() });
+        add({ gap: `The store was restored or replaced, and may not have the changes below.${restored ? "" : ` Its own changes up to revision ${revision} are not shown.`}` });
       }
     }
     log.replacements = contact.replacements;
@@ -166,7 +146,7 @@ export function mount(root, route, { go }) {
         if (!log.positions.has(key)) log.positions.set(key, Number(message.header.revision) + 1);
       }
       for (const event of message.events ?? []) {
-        log.lastChange = { type: event.type ?? "PUT", kv: pair(event.kv), at: Date.now() };
+        log.lastChange = { type: event.type ?? "PUT", kv: pair(event.kv) };
         log.positions.set(keysByWatch.get(id), log.lastChange.kv.modified + 1);
         if (startsWith(log.lastChange.kv.key, RESTORE_MARKER)) continue;
         log.seen += 1;
@@ -182,7 +162,7 @@ export function mount(root, route, { go }) {
 
   function skipTo(compacted) {
     for (const [key, position] of log.positions) log.positions.set(key, Math.max(position, compacted));
-    add({ gap: `Changes before revision ${compacted} may be missing: their history is compacted.`, at: Date.now() });
+    add({ gap: `Changes before revision ${compacted} may be missing: their history is compacted.` });
   }
 
   /** Start or continue the watch; resolves when it runs. Its end is a break of the view. */
@@ -199,24 +179,19 @@ export function mount(root, route, { go }) {
   }
 
   function update(next) {
-    stop();
-    controller = new AbortController();
+    const signal = nextSignal();
+    // The log continues after the held changes, so it must get them.
+    signal.addEventListener("abort", () => paused && log && pause.click());
     route = next;
-    prefix.value = typable(route.path).text;
-    if (log?.user !== session.user || !equal(log.path, route.path)) log = newLog(route.path);
+    prefix.value = show(route.path);
+    if (!log || !equal(log.path, route.path)) log = newLog(route.path);
     replace(foot);
     replace(state);
     replace(changes, table("Changes", "changes", ["Received", "Change", "Key", "Value", "Revision"], [log.rows, foot]));
-    view = new View({ signal: controller.signal, read, fail: (error) => replace(state, failure(error)) });
+    view = new View({ signal, read, fail: (error) => replace(state, failure(error)) });
     view.refresh();
   }
 
-  function stop() {
-    controller.abort();
-    // The log continues after the held changes, so it must get them.
-    if (paused) pause.click();
-  }
-
   update(route);
-  return { update, stop };
+  return update;
 }
