@@ -219,7 +219,8 @@ class RunningMember:
         if archive and bootstrap and len(bootstrap.members) == 1:
             from pykvd.server.forming.lost_data import check_archive  # noqa: PLC0415
 
-            await check_archive(archive, bootstrap, config)
+            await check_archive(archive, bootstrap, config, self._note_wait)
+            self._note_wait("its start")
         pinned_paths.verify(member.parent)
 
         def failed(error: BaseException) -> None:

@@ -3,9 +3,9 @@
 The members of a cluster tell each other of such a loss. A lone server has only its archive.
 """
 
-import asyncio
 import os
 import shlex
+from collections.abc import Callable
 from functools import partial
 
 from pykvd.common.files.directories import path_meant
@@ -19,25 +19,31 @@ from pykvd.store.datadir.storage import Bootstrap
 from pykvd.store.membership import cluster_id
 from pykvd.store.mvcc.revision_times import EMPTY
 
-#: Seconds for which a start waits for the listing of the archive.
-LISTING_TIMEOUT = 5.0
+_WAITING = "waiting for the listing of --backup-to, to learn whether this server has lost its data"
+_SECOND_STORE = "give this one its own --backup-to, or its own --initial-cluster-token"
 
 _log = get_logger("bootstrap")
 
 
-async def check_archive(archive: Archive, bootstrap: Bootstrap, config: Config) -> None:
-    """Raise BootstrapError if the archive has keys of the server that would now start empty.
+async def check_archive(
+    archive: Archive, bootstrap: Bootstrap, config: Config, on_wait: Callable[[str], None]
+) -> None:
+    """Raise BootstrapError unless the archive shows that the server may start empty.
 
-    An archive that cannot be listed in time does not keep the server from starting.
+    That takes as long as the listing does; `on_wait` is told what the start waits for meanwhile.
     """
     ids = {bootstrap.identity.cluster_id, cluster_id(each.id for each in bootstrap.members)}
+    _log.info(_WAITING)
+    on_wait(_WAITING)
     try:
-        async with asyncio.timeout(LISTING_TIMEOUT):
-            refusal = await in_thread(partial(_refusal, archive, ids, config))
-    except (ArchiveError, TimeoutError) as error:
-        text = "cannot look for earlier backups; starting with an empty store"
-        _log.warn(text, error=str(error) or "the archive does not answer")
-        return
+        refusal = await in_thread(partial(_refusal, archive, ids, config))
+    except ArchiveError as error:
+        refusal = (
+            f"{config.data_dir} has no data, and --backup-to cannot be listed to show that this "
+            f"server is new: {error}; way out: check --data-dir, and the archive's address and "
+            "credentials. A new server can also start once without --backup-to. If another store "
+            f"archives there too, {_SECOND_STORE}"
+        )
     if refusal:
         raise BootstrapError(refusal)
 
@@ -69,5 +75,5 @@ def _refusal(archive: Archive, cluster_ids: set[int], config: Config) -> str:
         f"{config.data_dir} has no data, but --backup-to has backups of this server: timeline "
         f"{' and '.join(map(catalog.describe, lost))}; way out: check --data-dir, and mount its "
         f"volume. If the data are gone, run {restores}. To start empty instead, run "
-        f"{retirements}. If the backups are another server's, give this one its own --backup-to"
+        f"{retirements}. If the backups are another server's, {_SECOND_STORE}"
     )

@@ -25,7 +25,7 @@ class Site:
     def serving(self, name: str, **options: Any) -> Iterator[pykvd.Client]:
         """A server that has archived its first snapshot, if it archives.
 
-        Without data it starts beside earlier backups, as it does if the archive answers late.
+        Without data it starts beside earlier backups, as the members of a cluster do.
         """
         config = pykvd.Config(**{"backup_to": self.place, "backup_lag": 0.05, **options})
         is_new, before = not (self.home / name / "served").exists(), set(self.objects("snapshot"))

@@ -3,14 +3,13 @@
 import re
 import shlex
 import shutil
-from threading import Event
 
 import pytest
 
 import pykvd
 import pykvd.backup
-from pykvd.server.forming import lost_data
 from pykvd.server.forming.bootstrap import BootstrapError
+from pykvd.store.archive import StoreError
 from pykvd.store.archive.objects import Archive
 from tests.integration.pykvctl.runner import run_cli
 
@@ -75,10 +74,28 @@ def test_backups_of_a_server_with_another_cluster_id_do_not_count(serve):
 
 
 @pytest.mark.usefixtures("_lost")
-def test_a_server_starts_if_its_archive_does_not_answer_in_time(serve, monkeypatch, caplog):
-    answers, catalog = Event(), Archive.catalog
-    monkeypatch.setattr(lost_data, "LISTING_TIMEOUT", 0.05)
-    monkeypatch.setattr(Archive, "catalog", lambda *given: answers.wait(60) and catalog(*given))
-    with serve():
-        answers.set()
-    assert "cannot look for earlier backups" in caplog.text
+def test_a_server_says_that_it_waits_for_a_slow_listing(serve, monkeypatch, caplog):
+    def slow(*arguments):
+        assert "waiting for the listing of --backup-to" in caplog.text
+        return catalog(*arguments)
+
+    catalog = Archive.catalog
+    caplog.set_level("INFO", "pykvd.bootstrap")
+    monkeypatch.setattr(Archive, "catalog", slow)
+    with pytest.raises(BootstrapError, match=r"has backups .* own --initial-cluster-token"):
+        serve().start()
+
+
+def test_only_a_server_with_data_starts_if_its_archive_cannot_be_listed(
+    serve, monkeypatch, tmp_path
+):
+    def fail(*_, **__):
+        raise StoreError("out of reach")
+
+    monkeypatch.setattr(Archive, "catalog", fail)
+    with pytest.raises(BootstrapError, match=r"out of reach; way out: .*--initial-cluster-token"):
+        serve().start()
+    with pykvd.serve(data_dir=tmp_path / "data", port=None) as server, server.client() as client:
+        client.put("key", "value")
+    with pytest.warns(RuntimeWarning), serve() as server, server.client() as client:
+        assert client.get_text("key") == "value"
