@@ -45,7 +45,7 @@ class Inspector:
     def __init__(self, archive: Archive, interval_s: float) -> None:
         self._archive = archive
         self._budget = min(BYTES_MAX, interval_s * BYTES_PER_SECOND)
-        self.snapshots = SnapshotReads(archive, self._budget)
+        self.snapshots = SnapshotReads(archive)
         self._sizes: dict[Name, int] = {}
         #: For each object, the number of the check that last read it.
         self._read_at: dict[Name, int] = {}

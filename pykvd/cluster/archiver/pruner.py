@@ -126,21 +126,16 @@ class Pruner:
         """Whether old backups should be deleted now: any clone has had time to show itself."""
         return self._state.clock() >= self._due
 
-    def end_long_reads(self, *, timeline: Timeline, uploads_fail: bool) -> None:
+    def end_long_reads(self, *, uploads_fail: bool) -> None:
         """At a stop, leave the read of a large snapshot to the next start.
 
         That happens only once, or a server that always runs briefly would never prune. Nor does it
         happen at a full archive: backups need the room, and no note would reach the next start.
         """
-        self._reads.stop.full_timeline = timeline if self._is_full else None
         # Not every object store names its limit in a way that we know.
         may_be_full = self._is_full or (uploads_fail and not self._is_announced)
         if not (self._is_resumed or may_be_full):
-            self._reads.stop.end_reads(above_bytes=STOP_READ_BYTES)
-
-    def shorten_reads(self) -> None:
-        """In a stop that has waited long enough, let a first block stand in for a whole read."""
-        self._reads.stop.shorten_reads()
+            self._reads.end_reads(above_bytes=STOP_READ_BYTES)
 
     def warn_if_unfinished(self) -> None:
         """At a stop whose time has ended, warn of a pruning that still waits for a read."""
@@ -158,9 +153,6 @@ class Pruner:
 
         Returns False if the object store takes no write and may be full.
         """
-        # After a record, a second stop could delete by a first block what a whole read has saved.
-        if self._state.pruning_held:
-            return True
         # Write no further record of postponed pruning while an earlier record cannot be deleted:
         # the earlier record suffices, and new ones would pile up.
         if self._waiting_since_ns and not self._locked:
@@ -238,11 +230,6 @@ class Pruner:
         if outcome.tried:
             locked = outcome.tried - outcome.removed
             _log.info("removed old backups", objects=outcome.removed, locked=locked)
-        if outcome.removed and self._reads.stop.cut_short:
-            _log.warn(
-                "the stop left no time to read a snapshot whole before pruning",
-                advice="run `pykvctl backup verify` regularly",
-            )
         self._report(outcome.objection)
         return outcome.removed
 
@@ -279,8 +266,7 @@ class Pruner:
         old = expired(is_sound=judge.is_sound) if due else []
         refused_ns = int(self._refused_s * _NS)
         # Only a whole read lets a full bucket shrink to its last snapshot.
-        is_unread = bool(self._reads.stop.cut_short or judge.denial)
-        if is_unread and self._archive.is_remote and waited_ns > refused_ns:
+        if judge.denial and self._archive.is_remote and waited_ns > refused_ns:
             due = expired(waited_ns=refused_ns)
             old = expired(waited_ns=refused_ns, is_sound=judge.is_sound)
         removed = self._archive.remove(old)

@@ -4,13 +4,10 @@ Only a whole read counts. If something is due, and no snapshot that stays has pa
 reads the newest, which will stay longest: downloads cost money. In a directory, and for the
 command, the snapshot with which the window begins is read instead.
 
-Two users can never have a whole read, and their archives must not grow for ever: one that may not
-read, and a job whose downloads outlast its run. The first block has to do for that job.
+A user that may not read can never have a whole read, and its archive must not grow for ever.
 """
 
 from collections.abc import Iterable
-from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 
@@ -25,71 +22,32 @@ class ReadEndedError(Exception):
     """The read of a snapshot was given up, because the server stops."""
 
 
-class _OutOfTimeError(Exception):
-    """A snapshot's first block has passed, and a stop has no time for the rest."""
-
-
-@dataclass
-class Stop:
-    """The limits that the stop of a server puts on reads of snapshots; by default there are none.
-
-    A stop may first postpone large reads, later shorten them, and in the end it ends all.
-    """
-
-    #: The read of a larger snapshot raises ReadEndedError, also one that has begun.
-    _size_max: float = inf
-    _is_late: bool = False
-    #: The leader's timeline, if the archive is full. Its backups need the room, so a late read
-    #: there goes on if a first block cannot stand in.
-    full_timeline: Timeline | None = None
-    #: The snapshots for which a first block has stood in.
-    cut_short: set[Archived] = field(default_factory=set)
-
-    def end_reads(self, above_bytes: float = 0) -> None:
-        """End the reads of snapshots above a size, or of all."""
-        self._size_max = above_bytes
-
-    def shorten_reads(self) -> None:
-        """Let a large snapshot's first block stand in for a whole read."""
-        self._is_late = True
-
-    def is_out_of_time(self, snapshot: Archived) -> bool:
-        """Return whether large reads are shortened. Raises ReadEndedError if this one is ended."""
-        if snapshot.size > self._size_max:
-            raise ReadEndedError
-        return self._is_late
-
-
 class SnapshotReads:
-    """Reads snapshots back, and remembers what it has found. Threads may share it.
+    """Reads snapshots back, and remembers what it has found. Threads may share it."""
 
-    A snapshot above `large_bytes` is large.
-    """
-
-    def __init__(self, archive: Archive, large_bytes: float = inf) -> None:
+    def __init__(self, archive: Archive) -> None:
         self.archive = archive
-        self._large_bytes = large_bytes
         #: The failures, and the passes of whole reads. A finding lapses if its snapshot is resized.
         self.findings: dict[Archived, Finding] = {}
         #: The size that each snapshot had at its upload, or else at its first check.
         self.sizes: dict[Name, int] = {}
-        self.stop = Stop()
+        self._size_max = inf
+
+    def end_reads(self, above_bytes: float = 0) -> None:
+        """At a stop, make the reads of snapshots above a size, or of all, raise ReadEndedError."""
+        self._size_max = above_bytes
 
     def check(self, snapshot: Archived, *, whole: bool = True, again: bool = False) -> Finding:
         """Read a snapshot unless it has a finding; `again` doubts a pass. Raises StoreError."""
         self.sizes.setdefault(snapshot.name, snapshot.size)
-        if snapshot in self.stop.cut_short:
-            return PASSED
         finding = self.findings.get(snapshot)
         if finding is not None and not (again and finding == PASSED):
             return finding
         on_piece = partial(self._end_if_stopping, snapshot)
-        with suppress(_OutOfTimeError):
-            finding = self.archive.check(snapshot.name, whole=whole, on_piece=on_piece)
-            if whole or finding.problem:
-                self.findings[snapshot] = finding
-            return finding
-        return self._by_first_block(snapshot)
+        finding = self.archive.check(snapshot.name, whole=whole, on_piece=on_piece)
+        if whole or finding.problem:
+            self.findings[snapshot] = finding
+        return finding
 
     def is_resized(self, snapshot: Archived) -> bool:
         """Return whether a snapshot is listed with another size than it had."""
@@ -100,29 +58,9 @@ class SnapshotReads:
         findings = self.findings.copy().items()
         return [each.name for each, found in findings if found.problem and not found.lacks_key]
 
-    def _end_if_stopping(self, snapshot: Archived, has_begun: bool) -> None:
-        is_late = self.stop.is_out_of_time(snapshot)
-        is_large = snapshot.size > self._large_bytes
-        if not (is_late and is_large and has_begun) or self.is_resized(snapshot):
-            return
-        if not (
-            snapshot.name.timeline == self.stop.full_timeline and self._is_near_damage(snapshot)
-        ):
-            raise _OutOfTimeError
-
-    def _by_first_block(self, snapshot: Archived) -> Finding:
-        if self._is_near_damage(snapshot):
-            raise StoreError(f"a snapshot is damaged, and the stop cannot wait for {snapshot.name}")
-        self.stop.cut_short.add(snapshot)
-        return PASSED
-
-    def _is_near_damage(self, snapshot: Archived) -> bool:
-        damaged = self.damaged()
-        # What has damaged one snapshot may have damaged its whole timeline, and those just before.
-        # Once a pruning relies on a snapshot, only retired timelines are left to judge.
-        is_beside = any(each.timeline == snapshot.name.timeline for each in damaged)
-        is_before = any(each.until > snapshot.name.until for each in damaged)
-        return is_beside or (is_before and not self.stop.cut_short)
+    def _end_if_stopping(self, snapshot: Archived) -> None:
+        if snapshot.size > self._size_max:
+            raise ReadEndedError
 
     def forget_removed(self, catalog: Catalog, newest: Name) -> None:
         """Forget the snapshots before `newest` that a listing of the whole archive lacks."""

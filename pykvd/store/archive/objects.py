@@ -138,17 +138,16 @@ class Archive:
             raise BadObjectError(name, str(error)) from None
 
     def check(
-        self, name: Name, *, whole: bool = True, on_piece: Callable[[bool], None] = lambda _: None
+        self, name: Name, *, whole: bool = True, on_piece: Callable[[], None] = lambda: None
     ) -> Finding:
         """Read an object back, or only its first block. Raises StoreError, NewerArchiveError.
 
-        `on_piece` is called as the bytes arrive, with whether the first block has passed.
-        It may end the read with an exception.
+        `on_piece` is called as the bytes arrive, and may end the read with an exception.
         """
         path = str(name)
         has_begun = False
         try:
-            pieces = self._progressing(self._store.read(path), lambda: on_piece(has_begun))
+            pieces = self._progressing(self._store.read(path), on_piece)
             for _ in unpack(pieces, path, self._keys):
                 has_begun = True
                 if not whole:

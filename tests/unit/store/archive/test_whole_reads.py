@@ -5,18 +5,15 @@ import threading
 
 import pytest
 
-from pykvd.cluster.archiver import archive_check, archiver, pruner, upload_deadline
+from pykvd.cluster.archiver import archive_check, pruner, upload_deadline
 from pykvd.store.archive import DeniedError, StoreError, container
-from pykvd.store.archive.judge import SnapshotReads
-from pykvd.store.archive.names import Name, ObjectKind, Timeline
-from pykvd.store.archive.objects import PASSED, Archive
-from pykvd.store.archive.timeline import Archived
+from pykvd.store.archive.names import Name
+from pykvd.store.archive.objects import Archive
 from tests.harness import eventually
 from tests.unit.store.archive.archived import HOUR, put
 from tests.unit.store.archive.cluster import Member, MemoryStore
 
 NOT_REMOVED = "could not remove old backups before the stop"
-NOT_READ = "the stop left no time to read a snapshot whole"
 
 
 class SlowDownloads(MemoryStore):
@@ -69,7 +66,6 @@ async def reading(request, tmp_path, monkeypatch):
     monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
     monkeypatch.setattr(upload_deadline, "STALL_S", 600)
     monkeypatch.setattr(pruner, "STOP_READ_BYTES", 1)
-    monkeypatch.setattr(archiver, "READ_WAIT_S", 600)
     store = SlowDownloads()
     async with Member(tmp_path / "member", store, backup_keep="1800s") as member:
         for _ in range(2):
@@ -272,6 +268,7 @@ async def test_a_stop_waits_for_no_second_read_after_the_one_that_was_put_off(re
 @pytest.mark.parametrize("is_full", [False, True])
 async def test_a_stop_warns_if_its_time_ends_before_the_read(reading, is_full, monkeypatch, caplog):
     await put_off_and_resume(reading)
+    snapshots = reading.store.paths("snapshot")
     if is_full:
         reading.store.capacity = reading.store.size
         await put(reading, 1)
@@ -279,91 +276,27 @@ async def test_a_stop_warns_if_its_time_ends_before_the_read(reading, is_full, m
     monkeypatch.setattr(upload_deadline, "STOP_S", 0.5)
     await reading.archiver.finish()
     assert NOT_REMOVED in caplog.text
+    reading.store.answers.set()
+    await eventually(lambda: not reading.store.open)
+    assert reading.store.paths("snapshot") == snapshots
 
 
-async def stop_without_time_for_the_read(member):
-    """Stop with a read that goes on only after the time for whole reads has passed."""
-    shorten_reads, is_late = pruner.Pruner.shorten_reads, asyncio.Event()
-
-    def shorten_and_tell(self):
-        shorten_reads(self)
-        is_late.set()
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(archiver, "READ_WAIT_S", 0)
-        patch.setattr(pruner.Pruner, "shorten_reads", shorten_and_tell)
-        stop = asyncio.create_task(member.archiver.finish())
-        await eventually(lambda: is_late.is_set() or stop.done())
+async def stop_during_the_read(member):
+    stop = await stopping(member)
     member.store.answers.set()
     await stop
     await eventually(lambda: not member.store.open)
 
 
-async def test_a_job_whose_downloads_outlast_a_stop_prunes_by_the_first_block(
-    reading, caplog, monkeypatch
-):
-    """It does not download that block again, for which its link may be too slow."""
+async def test_a_job_keeps_its_last_good_snapshot_if_the_ends_of_later_ones_are_damaged(reading):
     store = reading.store
-    oldest = store.paths("snapshot")[0]
     await put_off(reading)
-    monkeypatch.setattr(archiver.Archiver, "_check", lambda *_: asyncio.sleep(0))
+    last_good, *later = store.paths("snapshot")
+    for each in later:
+        store.objects[each] = store.objects[each][:-50] + bytes(50)
     await resume(reading)
-    read = store.open[0]
-    downloads = store.begun.count(read)
-    await stop_without_time_for_the_read(reading)
-    assert (store.completed, oldest in store.objects) == (0, False)
-    assert caplog.text.count(NOT_READ) == 1
-    assert store.begun.count(read) == downloads
-
-
-async def test_a_late_stop_also_cuts_short_a_read_that_no_stop_ends(reading, monkeypatch):
-    """With a short --backup-lag the check takes a snapshot for large that a stop does not."""
-    store = reading.store
-    oldest = store.paths("snapshot")[0]
-    monkeypatch.setattr(pruner, "STOP_READ_BYTES", 1 << 30)
-    await stop_without_time_for_the_read(reading)
-    assert (store.completed, oldest in store.objects) == (0, False)
-
-
-async def test_a_first_stop_deletes_nothing_by_a_first_block(reading, caplog):
-    store = reading.store
-    oldest = store.paths("snapshot")[0]
-    await stop_without_time_for_the_read(reading)
-    assert oldest in store.objects
-    assert NOT_READ not in caplog.text
-
-
-async def test_a_first_block_makes_room_in_a_full_archive(reading):
-    store = reading.store
-    oldest = store.paths("snapshot")[0]
-    store.capacity = store.size
-    await put(reading, 1)
-    await eventually(lambda: reading.archiver.state.failures)
-    await stop_without_time_for_the_read(reading)
-    assert (store.completed, oldest in store.objects) == (0, False)
-
-
-@pytest.mark.parametrize("is_empty", [False, True])
-async def test_only_a_whole_read_lets_a_full_bucket_shrink_to_one_snapshot(
-    is_empty, tmp_path, monkeypatch
-):
-    monkeypatch.setattr(Archive, "is_remote", True)
-    monkeypatch.setattr(archive_check, "BYTES_MAX", 1)
-    monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
-    monkeypatch.setattr(upload_deadline, "STALL_S", 600)
-    store = SlowDownloads()
-    async with Member(tmp_path / "member", store, backup_keep="210m") as member:
-        for _ in range(3):
-            await take_snapshot(member)
-        snapshots = store.paths("snapshot")
-        if is_empty:
-            store.objects[snapshots[1]] = b""
-        store.capacity = store.size
-        member.skip(24 * HOUR)
-        await eventually(lambda: store.open)
-        await stop_without_time_for_the_read(member)
-    # Two intervals have counted, as for uploads that fail for another reason.
-    assert store.paths("snapshot") == (snapshots if is_empty else snapshots[1:])
+    await stop_during_the_read(reading)
+    assert last_good in store.objects
 
 
 async def test_a_full_bucket_that_denies_reads_does_not_shrink_to_one_snapshot(
@@ -387,95 +320,6 @@ async def test_a_full_bucket_that_denies_reads_does_not_shrink_to_one_snapshot(
     assert store.paths("snapshot") == snapshots[1:]
 
 
-def test_damage_in_one_retired_timeline_does_not_hold_back_a_late_stop_in_another(monkeypatch):
-    monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
-    store = SlowDownloads()
-    store.answers.set()
-    archive = Archive(store)
-    reads = SnapshotReads(archive, large_bytes=1)
-
-    def snapshot(timeline, revision):
-        name = Name(Timeline(timeline, 0, 1), ObjectKind.SNAPSHOT, 1, revision, 0, revision, 0, 0)
-        return Archived(name, archive.write(name, [bytes(10_000)]))
-
-    own, intact = snapshot(1, 9), snapshot(2, 1)
-    earlier, damaged = snapshot(3, 4), snapshot(3, 5)
-    store.damage(str(damaged.name))
-    reads.check(damaged)
-    reads.stop.shorten_reads()
-    # A retired timeline's read would use up the time in which the own one can make room.
-    reads.stop.full_timeline = own.name.timeline
-    # Each run of a job with --if-missing has a timeline of its own, so later damage counts.
-    with pytest.raises(StoreError, match="a snapshot is damaged"):
-        reads.check(intact)
-    assert reads.check(own) == PASSED
-    assert reads.check(intact) == PASSED
-    with pytest.raises(StoreError, match="a snapshot is damaged"):
-        reads.check(earlier)
-
-
-def test_a_first_block_that_has_passed_is_not_read_again(monkeypatch):
-    """On a slow link that would use up the stop's time."""
-    monkeypatch.setattr(container, "BLOCK_BYTES", 4096)
-    store = SlowDownloads()
-    store.answers.set()
-    archive = Archive(store)
-    name = Name(Timeline(1, 0, 1), ObjectKind.SNAPSHOT, 1, 1, 0, 1, 0, 0)
-    snapshot = Archived(name, archive.write(name, [bytes(10_000)]))
-    reads = SnapshotReads(archive, large_bytes=1)
-    reads.stop.shorten_reads()
-    assert [reads.check(snapshot), reads.check(snapshot, again=True)] == [PASSED, PASSED]
-    assert (len(store.begun), store.completed) == (1, 0)
-
-
-async def test_a_first_block_does_not_suffice_once_a_snapshot_was_found_damaged(reading, caplog):
-    store = reading.store
-    await take_snapshot(reading)
-    await put_off(reading)
-    last_good, *later = store.paths("snapshot")
-    for each in later:
-        store.damage(each)
-    store.quick = 1
-    await resume(reading)
-    await stop_without_time_for_the_read(reading)
-    assert (store.completed, last_good in store.objects) == (0, True)
-    assert "pruning is held back" in caplog.text
-
-
-@pytest.mark.parametrize("reading", ["bucket"], indirect=True)
-async def test_a_first_block_does_not_suffice_for_an_upload_that_was_cut(reading, caplog):
-    def cut(path, pieces):
-        data = b"".join(pieces)
-        write(path, [data[:-1] if "-snapshot-" in path else data])
-        return len(data)
-
-    store = reading.store
-    await put_off(reading)
-    caplog.set_level("INFO", "pykvd.backup")
-    caplog.clear()
-    write, store.write = store.write, cut
-    reading.skip(HOUR)
-    # The pruning lists the archive only after the upload of the snapshot that is now due.
-    uploaded, prune = asyncio.Event(), archiver.Archiver._prune
-
-    async def prune_later(self, writer):
-        await uploaded.wait()
-        await prune(self, writer)
-
-    before = {*store.paths("snapshot")}
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(archiver.Archiver, "_prune", prune_later)
-        patch.setattr(archiver.Archiver, "_check", lambda *_: asyncio.sleep(0))
-        reading.hand_over()
-        await eventually(lambda: {*store.paths("snapshot")} - before)
-        await reading.archived()
-        await eventually(lambda: "archived a snapshot" in caplog.text)
-        uploaded.set()
-        await eventually(lambda: store.open)
-        await stop_without_time_for_the_read(reading)
-    assert (store.completed, before <= store.objects.keys()) == (1, True)
-
-
 async def test_two_restarts_do_not_delete_the_last_good_snapshot_of_a_held_pruning(reading):
     """An operator who reads the warning may well restart the server, and then once more."""
     store = reading.store
@@ -494,7 +338,7 @@ async def test_two_restarts_do_not_delete_the_last_good_snapshot_of_a_held_pruni
     reading.skip(60)
     reading.hand_over()
     await reading.archived()
-    await stop_without_time_for_the_read(reading)
+    await stop_during_the_read(reading)
     assert last_good in store.objects
 
 
@@ -598,7 +442,7 @@ async def test_a_stop_reads_on_beside_a_damaged_snapshot_if_the_archive_is_full(
         store.damage(base)
     full_and_damaged.skip(24 * HOUR)
     await eventually(lambda: store.open)
-    await stop_without_time_for_the_read(full_and_damaged)
+    await stop_during_the_read(full_and_damaged)
     kept = [] if is_base_intact else older[-1:]
     assert store.paths("snapshot") == [*kept, base, newest]
 
