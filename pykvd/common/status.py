@@ -12,9 +12,6 @@ CANNOT_CONNECT = "cannot connect to"
 #: The end of the reason why a peer is unreachable, if connecting has timed out.
 NO_ANSWER = "no answer"
 
-#: The start of a warning in `/health`, which the doctor looks for.
-V2_OPEN = "v3 auth is on and v2 auth is off: any client can read and write the v2 keys"
-
 #: The UNAVAILABLE text with which a member that cannot write its audit log refuses a call. Nothing
 #: was changed, so the client may try another member.
 AUDIT_STALLED = "pykvd: the audit log of this member cannot be written"

@@ -159,12 +159,10 @@ class Endpoints:
         self._serving = True
         if self._v2:
             self._v2.start()
-            self._warn_of_v2(self._v2)
+            self._warn_of_v2()
 
-    def _warn_of_v2(self, store: V2Store) -> None:
+    def _warn_of_v2(self) -> None:
         _, _, config, _, _ = self._parts
-        if config.enable_v2:
-            store.log_warning()
         if config.enable_v2 and config.discovery_service:
             _log.warn(
                 "with --enable-v2 clients of the v2 and v3 APIs can list and change the discovery "

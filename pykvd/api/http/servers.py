@@ -76,11 +76,7 @@ class HttpServers:
             metrics.backups,
             serving,
         )
-        warnings = (node.event_log.warning, v2.warning if v2 and config.enable_v2 else str)
-
-        def warning() -> str:
-            return "; ".join(filter(None, (each() for each in warnings)))
-
+        warning = node.event_log.warning
         watching = health_routes(checks, metrics.health, warning)
         watching["/metrics"] = about.metrics(metrics.render)
         routes = watching | {"/version": about.get_only(about.version)}

@@ -16,7 +16,7 @@ ROOT: Final = "root"
 GUEST: Final = "guest"
 _EVERYTHING: Final = {"kv": {"read": ["/*"], "write": ["/*"]}}
 ROOT_ROLE: Final[Fields] = {"role": ROOT, "permissions": _EVERYTHING}
-GUEST_ROLE: Final[Fields] = {"role": GUEST, "permissions": _EVERYTHING}
+GUEST_ROLE: Final[Fields] = {"role": GUEST, "permissions": {"kv": {"read": [], "write": []}}}
 
 
 def allows(role: Fields, path: str, *, write: bool, recursive: bool) -> bool:

@@ -20,7 +20,6 @@ from pykvd.common.etcd.errors import RpcError
 from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.common.fairqueue import client_of
 from pykvd.common.logs import get_logger
-from pykvd.common.status import V2_OPEN
 from pykvd.common.steps import Budget, Work
 from pykvd.common.tasks import Tasks
 from pykvd.net.transport.grpc import unframed
@@ -28,6 +27,7 @@ from pykvd.pb import kv_pb2 as kvpb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import ITSELF, Identity, shown
+from pykvd.store.auth.store import ROOT
 from pykvd.store.watch.watcher import Selector, Watcher
 
 if TYPE_CHECKING:
@@ -48,8 +48,6 @@ if TYPE_CHECKING:
 #: Seconds that a follower leaves the leader to record a v2 node's expiry before it does so itself.
 #: Also the pause before a failed attempt to record an expiry is retried.
 EXPIRY_WAIT: Final = 1.0
-
-OPEN: Final = f"{V2_OPEN}; enable v2 auth, or start without --enable-v2"
 
 _log = get_logger("v2")
 
@@ -96,22 +94,17 @@ class V2Store:
         self._watcher: Watcher | None = None
         self.tasks = Tasks()
         self._writer = ChangeWriter(self, local, applier, proposals)
-        self._warned = False
+        applier.auth.listeners.append(self.state.watches.recheck)
 
     @property
-    def is_open(self) -> bool:
-        """Whether v2 requests need no login although v3 requests do."""
+    def needs_v3_root(self) -> bool:
+        """Whether only v3's root is served, because v3 has auth and v2 has none of its own."""
         return self._applier.auth.enabled and not self.state.auth_enabled
 
-    def warning(self) -> str:
-        """What an operator should know about the v2 API's permissions; usually empty."""
-        return OPEN if self.is_open else ""
-
-    def log_warning(self) -> None:
-        """Log once that v2 keys need no login although v3 auth is on."""
-        if self.is_open and not self._warned:
-            self._warned = True
-            _log.warn(OPEN)
+    def v3_root_password(self, name: str) -> bytes | None:
+        """Return the password hash of a v3 user that has the root role; None for any other name."""
+        user = self._applier.auth.users.get(name)
+        return user.password if user and ROOT in user.roles else None
 
     def stamp(self, seconds: float = 0.0) -> str:
         """Return the wall-clock time `seconds` from now, in Go's format."""

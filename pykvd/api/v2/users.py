@@ -24,7 +24,7 @@ from pykvd.api.v2.roles import (
 )
 from pykvd.api.v3.local import call_handler
 from pykvd.common.etcd.errors import RpcError
-from pykvd.common.etcd.methods import AUTHENTICATE, ROLE_LIST
+from pykvd.common.etcd.methods import AUTHENTICATE
 from pykvd.net.http import Response
 from pykvd.net.http.tasks import async_handler
 from pykvd.pb import rpc_pb2 as rpc
@@ -42,8 +42,9 @@ if TYPE_CHECKING:
     Page = Callable[[Exchange, str], Awaitable[tuple[int, object]]]
 
 REFUSED = PageError(401, "Insufficient credentials")
-NOT_V3_ROOT = PageError(
-    401, "Insufficient credentials: v3 auth is on; log in as a v3 user with the root role"
+NOT_V3_ROOT = (
+    "Insufficient credentials: v3 auth is on; log in as a v3 user with the root role, who can also "
+    "enable v2 auth, and then grant keys to v2 users or to the role guest"
 )
 
 
@@ -61,6 +62,8 @@ class V2Login(NamedTuple):
 
     name: str = ""
     password: str = ""
+    v3_password: bytes | None = None
+    """The hash instead, if the caller has logged in as a v3 user with the root role."""
 
 
 class Users:
@@ -95,13 +98,16 @@ class Users:
 
     async def log_in(self, exchange: Exchange) -> V2Login | None:
         """Check the caller's password, if auth is on; None for a guest."""
-        self._store.log_warning()
         if not exchange.head.headers.get("authorization"):
             return None
+        if self._store.needs_v3_root:
+            return await self._verify_v3_root(exchange)
         return await self._verify(exchange) if self._enabled else V2Login()
 
     def check(self, login: V2Login | None, request: KeyRequest) -> None:
         """Raise V2Error unless the caller may make the request now."""
+        if self._store.needs_v3_root and not (login and self._is_v3_root(login)):
+            raise V2Error(UNAUTHORIZED, NOT_V3_ROOT)
         if not self._enabled:
             return
         names = [GUEST] if login is None else self._roles_of(login)
@@ -116,21 +122,24 @@ class Users:
         """Whether the caller has the root role, or needs none."""
         return not self._enabled or ROOT in self._roles_of(await self._verify(exchange))
 
-    async def _is_v3_root(self, exchange: Exchange) -> bool:
-        """Whether the caller logs in as a v3 user with the root role."""
+    async def _verify_v3_root(self, exchange: Exchange) -> V2Login:
+        """Log the caller in as a v3 user with the root role."""
         if not (credentials := _credentials(exchange)):
-            return False
-        login = rpc.AuthenticateRequest(name=credentials[0], password=credentials[1])
+            return V2Login()
+        name, password = credentials
+        stored = self._store.v3_root_password(name)
+        login = rpc.AuthenticateRequest(name=name, password=password)
         try:
             handler = self._unary[AUTHENTICATE.path]
-            caller = V3Caller(exchange.peer)
-            token = (await call_handler(handler, caller, login, rpc.AuthenticateResponse)).token
-            handler = self._unary[ROLE_LIST.path]
-            caller = V3Caller(exchange.peer, {"token": token})
-            await call_handler(handler, caller, rpc.AuthRoleListRequest(), ROLE_LIST.response)
+            await call_handler(handler, V3Caller(exchange.peer), login, rpc.AuthenticateResponse)
         except RpcError:
-            return False
-        return True
+            return V2Login()
+        return V2Login(name, v3_password=stored)
+
+    def _is_v3_root(self, login: V2Login) -> bool:
+        """Whether the login is that of a v3 user who still has the root role and its password."""
+        stored = self._store.v3_root_password(login.name)
+        return stored is not None and stored == login.v3_password
 
     def _roles_of(self, login: V2Login) -> list[str]:
         """Return the user's present roles; none if its password has changed since the login."""
@@ -165,8 +174,9 @@ class Users:
                 return refusal(REFUSED)
             # While only v3 auth is on, require a v3 root login. Otherwise any client could make
             # itself v2's root.
-            if not open_to_all and self._store.is_open and not await self._is_v3_root(exchange):
-                return refusal(NOT_V3_ROOT)
+            needs_login = not open_to_all and self._store.needs_v3_root
+            if needs_login and not self._is_v3_root(await self._verify_v3_root(exchange)):
+                return refusal(PageError(401, NOT_V3_ROOT))
             if "/" in name:
                 return refusal(PageError(400, "Invalid path"), cluster)
             try:

@@ -4,7 +4,6 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from pykvd.common.status import V2_OPEN
 from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import DAY_S, Finding, Severity, names, span
 from pykvd.doctor.listeners import is_public
@@ -211,6 +210,3 @@ def exposure(facts: Facts) -> Iterator[Finding]:
         if plain := [url for url in urls if url.startswith("http://") and is_public(url)]:
             advice = f"use https URLs, with `--{flag}cert-file` and `--{flag}key-file`"
             yield Finding(Severity.WARNING, f"TLS is off for {kind} at {plain[0]}", advice)
-    if any(V2_OPEN in str(each.health.get("warning")) for each in facts.members):
-        advice = "enable v2 auth and revoke the role `guest`, or start without `--enable-v2`"
-        yield Finding(Severity.WARNING, V2_OPEN, advice)

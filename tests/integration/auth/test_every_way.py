@@ -15,7 +15,7 @@ import pykvd
 from pykvd.api.gateway.routes import OLD_PREFIXES, PREFIX, ROUTES
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.proxy.pages import ProxyPages
-from tests.harness import PYKVD, Client, Failure, WatchStream, methods, wait_until
+from tests.harness import PYKVD, Client, Failure, WatchStream, methods
 from tests.harness.json_channel import PATHS, JsonChannel
 from tests.harness.ways import Entrance, Way, entrance
 from tests.integration.auth.accounts import (
@@ -177,15 +177,14 @@ def test_guarded_http_routes_refuse_callers_without_the_root_role(way_in: Entran
         return
     root = f"{ROOT}:{ROOT_PASSWORD}"
     assert ask(way_in, "GET", "/doctor").fields["complete"] is False
-    assert "v2 auth is off" in ask(way_in, "GET", "/health").fields["warning"]
-    assert status("GET /v2/keys") == 200
-    wait_until(lambda: "v2 auth is off" in way_in.server.log_text(), "the warning")
+    assert status("GET /v2/keys", root) == 200
     for login in ("", "root:wrong", "ann:pw-of-ann"):
+        assert status("GET /v2/keys", login) == status("PUT /v2/keys/a", login) == 401
         assert status("PUT /v2/auth/users/root", login, user=ROOT, password="mine") == 401
     assert status("PUT /v2/auth/users/root", root, user=ROOT, password=ROOT_PASSWORD) == 201
     assert status("PUT /v2/auth/enable") == 401
     assert status("PUT /v2/auth/enable", root) == 200
-    assert "warning" not in ask(way_in, "GET", "/health").fields
+    assert status("GET /v2/keys") == 401
     assert status("DELETE /v2/auth/roles/guest", root) == 200
     assert status("PUT /v2/auth/users/bob", root, user="bob", password="pw", roles=[ROOT]) == 200
     assert statuses("bob:pw") == [allowed for _, _, allowed in GUARDED]

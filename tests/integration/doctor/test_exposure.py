@@ -7,10 +7,10 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.harness import PYKVD, free_port, running, wait_until
+from tests.harness import PYKVD, free_port, running
 from tests.harness.certificates import CertificateAuthority
 from tests.integration.cluster.cluster import clustered
-from tests.integration.doctor.visits import Doctor, log_in, page, troubles
+from tests.integration.doctor.visits import Doctor, page, troubles
 
 
 def exposure(verdict):
@@ -107,15 +107,3 @@ def test_a_port_for_http_alone_is_reported_only_if_it_serves_keys(has_gateway):
     with running(PYKVD, flags):
         found = exposure(page(f"http://127.0.0.1:{port}"))
     assert (anyone_at(public) in found) == has_gateway
-
-
-@pytest.mark.parametrize("has_v2", [True, False])
-def test_v2_keys_that_v3_auth_does_not_protect_are_reported(has_v2):
-    with running(PYKVD, [f"--enable-v2={has_v2}", "--bcrypt-cost=4"]) as server:
-        assert said_by_both(server) == []
-        Doctor(server).run("user add root:secret")
-        Doctor(server).run("auth enable")
-        found = said_by_both(server)
-        assert ["v2 keys" in text for text in found] == ([True] if has_v2 else [])
-        token = log_in(server.url, "root", "secret")
-        wait_until(lambda: exposure(page(server.url, token)) == found, "the verdict for root")

@@ -256,6 +256,7 @@ DELETE /roles/r2
 DELETE /enable
 PUT /enable
 PUT /users/root {"user":"root","password":"top"}
+PUT /roles/guest {"role":"guest","permissions":{"kv":{"read":["/*"],"write":["/*"]}}}
 PUT /enable
 PUT /enable
 GET /enable

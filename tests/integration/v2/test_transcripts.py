@@ -136,6 +136,9 @@ def replay(server: Server, name: str, behind: int, subtests: pytest.Subtests) ->
         asks_none = re.search(r"help|http://127.0.0.1:1\b|/(health|version)$", step.command)
         if asks_none or any(USAGE.match(line) for line in step.outcome.stdout):
             continue
+        if step.command == "etcdctl set /app/a 1":
+            # etcd creates the role guest with these permissions.
+            typed("etcdctl -u root:rpw role grant guest --path '/*' --readwrite", server.url)
         with subtests.test(msg=step.command, number=step.number):
             again = shifted(type_again(server, step.command), behind)
             assert comparable(server, step, again) == comparable(server, step, step.outcome)

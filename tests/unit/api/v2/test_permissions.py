@@ -107,6 +107,7 @@ async def test_a_v2_watch_is_closed_when_its_user_loses_read_permission(member, 
     login = USER
     if loss == "PUT auth/enable":
         assert await ask(ROOT, "DELETE", "auth/enable") == 200
+        await member.root("Auth.AuthDisable")
         login = "user:wrong"
     with ExitStack() as stack:
         lost = [await watch(login, f"read?wait=true{more}") for more in ("", "&stream=true")]
@@ -127,3 +128,28 @@ async def test_a_quorum_get_is_refused_if_its_user_is_deleted_while_it_awaits_th
     await enable(ask)
     monkeypatch.setattr(member.node.reads, "read_barrier", catch_up)
     assert await ask(USER, "GET", "keys/read?quorum=true") == REFUSED
+
+
+async def test_without_v2_auth_only_the_root_of_v3_gets_keys_and_guest_begins_with_none(ask):
+    for method in ("PUT", "GET", "DELETE"):
+        for login in ("", USER, "root:wrong"):
+            assert await ask(login, method, "keys/k") == REFUSED
+        assert await ask(ROOT, method, "keys/k") in {200, 201}
+    assert await ask(ROOT, "PUT", "auth/users/root", user="root", password="secret") == 201
+    assert await ask(ROOT, "PUT", "auth/enable") == 200
+    assert await ask("", "GET", "keys/") == await ask("", "PUT", "keys/k") == REFUSED
+    grant = {"kv": {"read": ["/*"]}}
+    assert await ask(ROOT, "PUT", "auth/roles/guest", role="guest", grant=grant) == 200
+    assert await ask("", "GET", "keys/") == 200
+
+
+async def test_a_v2_watch_ends_when_its_v3_user_loses_the_root_role(member, ask):
+    await member.root("Auth.UserGrantRole", user="user", role="root")
+    with closing(HTTPConnection(*member.addresses[0], timeout=60)) as connection:
+        with await asyncio.to_thread(send, connection, USER, "GET", "keys/k?wait=true") as watch:
+            assert watch.status == 200
+            await member.root("Auth.UserRevokeRole", name="user", role="root")
+            assert await ask(ROOT, "PUT", "keys/k") == 201
+            assert await asyncio.to_thread(watch.read) == b""
+        with await asyncio.to_thread(send, connection, "", "GET", "keys/k") as refusal:
+            assert b"enable v2 auth" in refusal.read()
