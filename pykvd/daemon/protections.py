@@ -14,9 +14,10 @@ if TYPE_CHECKING:
 
     from pykvd.daemon.protocol import Settings
 
+_MODE = "auto_compaction_mode"
 #: Options that are no protection themselves, but say how the option before them works.
 _COMPANIONS = {
-    "auto_compaction_retention": ("auto_compaction_mode",),
+    "auto_compaction_retention": (_MODE,),
     "backup_to": ("backup_every", "backup_lag", "backup_log"),
     "cert_file": ("key_file", "client_cert_file", "client_key_file"),
     "peer_cert_file": ("peer_key_file", "peer_client_cert_file", "peer_client_key_file"),
@@ -33,10 +34,26 @@ def omitted_protections(last: Settings, new: Settings, named: AbstractSet[str]) 
     omitted = last.keys() - new.keys() - named
     names = {name for name in omitted if name in PROTECTIONS and weakens(name, last, new)}
     names |= omitted.intersection(_RETENTIONS)
+    # In another mode a retention would have another unit. Only "0" keeps all history in both.
+    changes_mode = _MODE not in omitted and last.get(_MODE) != new.get(_MODE)
+    if changes_mode and last.get("auto_compaction_retention") != "0":
+        names.discard("auto_compaction_retention")
     names |= omitted.intersection(each for name in names for each in _COMPANIONS.get(name, ()))
     if "backup_to" not in names and "backup_to" not in new:
         names = {name for name in names if not name.startswith("backup_")}
     return {name: last[name] for name in sorted(names)}
+
+
+def dropped_settings(last: Settings, new: Settings, named: AbstractSet[str]) -> list[str]:
+    """Return the `last` settings that end only because the `new` ones omit them.
+
+    Not among them are the `named` options, and those that end together with a protection.
+    """
+    ended = (name for name in _COMPANIONS if name in named and name not in new)
+    intended = {*PROTECTIONS, *named, *(each for name in ended for each in _COMPANIONS[name])}
+    if "backup_to" not in new:
+        intended.add("backup_keep")
+    return sorted(last.keys() - new.keys() - intended)
 
 
 def check_peers(settings: Settings) -> None:

@@ -24,7 +24,7 @@ from pykvd.config.options import Unset, UnsetText, named_options
 from pykvd.config.paths import with_absolute_paths
 from pykvd.config.urls import parse_address
 from pykvd.daemon.changes import CLUSTER
-from pykvd.daemon.protections import check_peers, omitted_protections
+from pykvd.daemon.protections import check_peers, dropped_settings, omitted_protections
 from pykvd.daemon.protocol import OpenError, compatible
 
 if TYPE_CHECKING:
@@ -77,21 +77,19 @@ def settings_of(config: Config) -> Settings:
 def protected_settings(files: Files, config: Config) -> Settings:
     """Return the settings for `open`: a Config's, and the remembered protections that it omits.
 
-    Raises TypeError, ConfigError, and OpenError if an omitted protection cannot be kept.
+    Raises TypeError, ConfigError, and OpenError if the remembered settings are unreadable, or an
+    omitted protection cannot be kept.
     """
     settings = settings_of(config)
-    try:
-        last = _read_record(files)
-    # A Config is the way to open a directory whose settings are unreadable.
-    except (OSError, formats.NewerFormatError):
-        last = _Record(VERSION, files.directory, {})
-        if os.path.isfile(files.settings):
-            warn_caller(
-                f"{files.settings} cannot be read, so the directory keeps no protection that this "
-                "Config omits, such as backups or TLS",
-                may_raise=False,
-            )
-    kept = omitted_protections(last.settings, settings, named_options(config))
+    named = named_options(config)
+    last = _Record(VERSION, files.directory, {})
+    # A directory that cannot be entered gets its own error when it is opened.
+    if os.path.lexists(files.settings):
+        try:
+            last = _read_record(files)
+        except (OSError, formats.NewerFormatError) as error:
+            raise OpenError(f"cannot open {files.directory}: {error}") from None
+    kept = omitted_protections(last.settings, settings, named)
     if "backup_to" in kept and ("backup_to" in last.left_behind or _is_copy(files, last)):
         raise OpenError(
             f"cannot open {files.directory}: it was copied or moved since its backup_to was set: "
@@ -102,6 +100,12 @@ def protected_settings(files: Files, config: Config) -> Settings:
         warn_caller(
             f"{files.directory} keeps its {', '.join(kept)}, which this Config omits: give the "
             'same values, or turn a protection off by an explicit value such as backup_to=""',
+            may_raise=False,
+        )
+    if dropped := dropped_settings(last.settings, settings | kept, {*named, *last.left_behind}):
+        warn_caller(
+            f"{files.directory} loses its {', '.join(dropped)}, which this Config omits: a Config "
+            "replaces the remembered settings, so give it all that the directory needs",
             may_raise=False,
         )
     return settings | kept
@@ -192,7 +196,10 @@ def _read_record(files: Files) -> _Record:
     except FileNotFoundError:
         return _Record(VERSION, files.directory, {})
     except (ValueError, KeyError, TypeError):
-        raise OpenError(f"{files.settings} is damaged: open it with its Config") from None
+        raise OpenError(
+            f"{files.settings} is damaged: correct it, or delete it and open the directory with "
+            "its whole Config, since it then forgets its backups, TLS and all other settings"
+        ) from None
     if directory == files.directory:
         return _Record(release, directory, settings, inode=inode)
     settings = relocated(settings, directory, files.directory)

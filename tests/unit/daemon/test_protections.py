@@ -45,7 +45,8 @@ def opened(tmp_path):
     "config", [Config(log_level="debug"), replace(Config(), log_level="debug")]
 )
 def test_protections_that_a_config_omits_are_kept_with_a_warning(opened, last, config):
-    settings, (warning,) = opened(last | {"max_txn_ops": 7}, config)
+    settings, (warning, other) = opened(last | {"max_txn_ops": 7}, config)
+    assert "loses its max_txn_ops, which" in other
     assert settings == last | {"log_level": "debug"}
     assert f"keeps its {', '.join(sorted(last))}, which" in warning
 
@@ -60,12 +61,42 @@ def test_protections_that_a_config_omits_are_kept_with_a_warning(opened, last, c
         (TLS, Config(cert_file="", client_cert_auth=False, require_auth=False), {}),
         ({"auto_tls": True}, Config(cert_file="/c"), {"cert_file": "/c"}),
         (HISTORY, Config(auto_compaction_retention=""), {}),
-        # Not 24 revisions.
-        (HISTORY, Config(auto_compaction_retention="24"), {"auto_compaction_retention": "24"}),
+        ({"max_txn_ops": 7}, Config(max_txn_ops=128), {}),
     ],
 )
 def test_an_explicit_value_replaces_a_protection_without_a_warning(opened, last, config, settings):
     assert opened(last, config) == (settings, [])
+
+
+@pytest.mark.parametrize(
+    ("last", "options", "settings", "lost"),
+    [
+        (HISTORY, {"auto_compaction_mode": "periodic"}, {}, "retention"),
+        (
+            {"auto_compaction_retention": "24"},
+            {"auto_compaction_mode": "revision"},
+            {"auto_compaction_mode": "revision"},
+            "retention",
+        ),
+        (HISTORY, {"auto_compaction_retention": "24"}, {"auto_compaction_retention": "24"}, "mode"),
+    ],
+)
+def test_a_retention_never_changes_its_unit(opened, last, options, settings, lost):
+    found, (warning,) = opened(last, Config(**options))
+    assert found == settings
+    assert f"loses its auto_compaction_{lost}, which" in warning
+
+
+@pytest.mark.parametrize("retention", ["0", "100"])
+def test_a_retention_is_kept_if_the_named_mode_gives_it_the_same_meaning(opened, retention):
+    last = HISTORY if retention == "100" else {"auto_compaction_retention": "0"}
+    settings, _ = opened(last, Config(auto_compaction_mode="revision"))
+    assert settings == HISTORY | {"auto_compaction_retention": retention}
+
+
+def test_a_directory_that_must_not_compact_early_remembers_that(opened):
+    settings, _ = opened({}, Config(early_compaction=False))
+    assert opened(settings, Config())[0] == {"early_compaction": False}
 
 
 def test_a_config_that_names_only_the_archive_keeps_its_retention_and_key(opened):
@@ -87,7 +118,7 @@ def test_a_copy_neither_uses_nor_drops_the_archive_of_its_original_unasked(opene
 )
 def test_a_copy_that_names_its_archive_keeps_the_other_protections(opened, archive, backups):
     last = BACKUPS | TLS | HISTORY
-    settings, (warning,) = opened(last, Config(backup_to=archive), is_copy=True)
+    settings, (warning, *_) = opened(last, Config(backup_to=archive), is_copy=True)
     assert settings == backups | TLS | HISTORY
     assert "require_auth" in warning
 
@@ -142,11 +173,11 @@ def test_neither_a_new_device_number_nor_a_record_without_an_inode_makes_a_copy(
 
 
 @pytest.mark.parametrize("content", ["{", '{"format": 99}'])
-def test_a_config_replaces_unreadable_settings_with_a_warning(opened, tmp_path, content):
+def test_unreadable_settings_are_refused_also_with_a_config(opened, tmp_path, content):
     opened(BACKUPS, Config())
     (tmp_path / "app" / "daemon" / "settings.json").write_text(content)
-    with pytest.warns(RuntimeWarning, match="keeps no protection that this Config omits"):
-        assert protected_settings(Files(str(tmp_path / "app")), Config()) == {}
+    with pytest.raises(OpenError, match=r"settings\.json"):
+        protected_settings(Files(str(tmp_path / "app")), Config())
 
 
 def test_naming_a_default_does_not_make_a_config_differ():

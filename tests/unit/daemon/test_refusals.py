@@ -122,7 +122,7 @@ def test_opening_a_moved_store_fails_while_its_configured_wal_directory_is_missi
 def test_open_fails_on_a_corrupt_settings_file_instead_of_using_defaults(path):
     with_settings(path)
     (path / "daemon" / "settings.json").write_text("{")
-    with pytest.raises(OpenError, match="is damaged: open it with its Config"):
+    with pytest.raises(OpenError, match="is damaged: correct it, or delete it"):
         pykvd.open(path, timeout=60)
     assert not (path / "member").exists()
 
