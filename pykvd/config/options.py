@@ -114,10 +114,15 @@ def _parse_set(text: str) -> tuple[str, ...]:
     return tuple(sorted(set(_parse_list(text))))
 
 
+#: The origin of a page that is not on the web, such as `app://.` in a desktop application.
+_OTHER_ORIGIN = re.compile(r"(?!https?:)[a-z][a-z0-9+.-]*://[^/\s]*", re.IGNORECASE)
+
+
 def _parse_origins(text: str) -> tuple[str, ...]:
     if text == "*":
         return ("*",)
-    return tuple(map(str, parse_urls(text)))
+    items = {each.strip() for each in text.split(",")} if text else set()
+    return tuple(sorted(e if _OTHER_ORIGIN.fullmatch(e) else str(URL.parse(e)) for e in items))
 
 
 def choice(*values: str) -> Kind[str]:

@@ -6,6 +6,7 @@ import re
 import shlex
 from typing import TYPE_CHECKING, Final
 
+from pykvd.common.logs import get_logger
 from pykvd.net.http.hosts import ANY
 from pykvd.net.http.message import Head, Headers, Response, text_response
 
@@ -17,8 +18,11 @@ _ALLOWED: Final = (
     ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
 )
 _ALLOWED_TO_ALL: Final = (*_ALLOWED, ("Access-Control-Allow-Origin", ANY))
-_HARMLESS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+#: The most refused origins that are logged; any client can invent further ones.
+LOGGED_MAX: Final = 100
+
+_log = get_logger("http")
 
 
 class Origins:
@@ -27,6 +31,7 @@ class Origins:
     def __init__(self, allowed: Collection[str] = ()) -> None:
         self._allows_all = ANY in allowed
         self._allowed = frozenset(map(_with_port, allowed))
+        self._logged: set[str] = set()
 
     def headers(self, head: Head) -> Headers:
         """Return the headers that let a page of another origin read the response, if it may."""
@@ -38,14 +43,14 @@ class Origins:
         return (*_ALLOWED, ("Access-Control-Allow-Origin", origin))
 
     def refusal(self, head: Head) -> Response | None:
-        """Return the error response to a write or WebSocket from a foreign origin, else None.
+        """Return the error response to a request from a foreign origin, else None.
 
         The server must refuse such a request itself. Browsers send some requests before they check
         the CORS headers, which is too late for a write, and for a WebSocket they never check.
+        A page cannot read the refusal, so its advice is also logged, once for each origin.
         """
         origin = head.headers.get("origin")
-        is_harmless = head.method in _HARMLESS and "upgrade" not in head.headers
-        if origin is None or is_harmless or self._allows_all:
+        if origin is None or self._allows_all:
             return None
         origin = _with_port(origin)
         own = _with_port(f"{origin.partition('://')[0]}://{head.headers.get('host', '')}")
@@ -53,11 +58,15 @@ class Origins:
             return None
         if not self._allowed and _is_websocket_library(head):
             return None
-        return text_response(403, self._advice(origin))
+        advice = self._advice(origin)
+        if origin not in self._logged and len(self._logged) < LOGGED_MAX:
+            self._logged.add(origin)
+            _log.warn("refused a web page of another origin", advice=advice.strip())
+        return text_response(403, advice)
 
     def _advice(self, origin: str) -> str:
         # Local files and sandboxed frames have the origin "null", which no list can name.
-        is_nameable = origin.partition("://")[0] in _DEFAULT_PORTS
+        is_nameable = "://" in origin
         value = ",".join(sorted({*self._allowed, origin})) if is_nameable else ANY
         return (
             f"Pages of the origin {origin} may not call this server. If you trust them, start the "

@@ -338,7 +338,7 @@ def test_only_origins_in_the_cors_flag_get_an_allow_origin_header() -> None:
         assert good.headers["access-control-allow-origin"] == "https://b.example:2"
         for origin in ("https://b.example", "https://evil.example:2"):
             bad = get(server.endpoint, "/version", Origin=origin)
-            assert bad.status == 200
+            assert bad.status == 403
             assert "access-control-allow-origin" not in bad.headers
 
 
