@@ -340,6 +340,10 @@ def test_a_cluster_of_the_last_release_is_upgraded_and_rolled_back(site: Site) -
         assert f"different releases: {LAST}" in site.run(f"{APPLY} --dry-run")
         site.run(INSTALL + sample("upgrading.md", "--raise-level"))
         assert float(metric(site, "pykvd_feature_level_held").split()[1]) == 0
+    back = sample("upgrading.md", "hosts restore").replace("VERSION", LAST)
+    site.run(back.replace("hosts restore", "hosts restore --yes"))
+    assert LAST in metric(site, "pykvd_build_info")
+    assert "hello" in site.run(GREETING)
 
 
 def test_a_host_reinstalled_from_a_wheel_to_the_compiled_build_keeps_its_data(site: Site) -> None:
