@@ -29,11 +29,12 @@ from pykvd.offline.restore import restore as restore_file
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.forming.bootstrap import new_cluster
 from pykvd.server.wiring import source_of
+from pykvd.store.apply import recoveries
 from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.stores import DirectoryStore
 from pykvd.store.membership import Action, Member
 from pykvd.store.wal.filesystem import OsFileSystem
-from tests.simulation.simulator.clocks import right_time
+from tests.simulation.simulator.clocks import REVISION_EPOCH_NS, right_time
 from tests.simulation.simulator.disk import Disk, DiskSpeed, SimulatedWalWriter
 from tests.simulation.simulator.loop import ProcessLoop, Scheduler
 from tests.simulation.simulator.run import SeedFailed, quiet_logs
@@ -446,6 +447,7 @@ def site_of(seed):
         quiet_logs(),
     ):
         site = Site(seed, Path(home))
+        patch.setattr(recoveries, "_EPOCH_NS", REVISION_EPOCH_NS)
         patch.setattr(time, "time_ns", lambda: right_time(site.scheduler.now))
         try:
             site.production.start()

@@ -19,6 +19,10 @@ def right_time(now: float) -> int:
     return round((EPOCH + now) * 1e9)
 
 
+#: With this in place of 2026, recovered clusters begin at revisions of 13 digits here too.
+REVISION_EPOCH_NS = right_time(-365 * 86400)
+
+
 class Clocks:
     """Takes note whenever a member looks at its clock."""
 

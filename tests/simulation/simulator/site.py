@@ -27,10 +27,12 @@ from pykvd.cluster.discovery import survey
 from pykvd.common.etcd.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.forming.peer_poller import CALM_INTERVAL
+from pykvd.store.apply import recoveries
 from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.known_cluster import KnownCluster
 from tests.harness.excuses import skips
 from tests.harness.server import memory_directory
+from tests.simulation.simulator.clocks import REVISION_EPOCH_NS
 from tests.simulation.simulator.disk import DiskSpeed
 from tests.simulation.simulator.loop import Scheduler
 from tests.simulation.simulator.raft_checks import Violation
@@ -476,7 +478,7 @@ class Site:
 @contextmanager
 def site_of(seed: int = 0, layout: Layout | None = None) -> Iterator[Site]:
     """A site whose machines are still off. Raises SeedFailed, with the last events."""
-    with memory_directory() as home:
+    with memory_directory() as home, patch.object(recoveries, "_EPOCH_NS", REVISION_EPOCH_NS):
         site = Site(seed, home, layout)
         try:
             with site.powered():
