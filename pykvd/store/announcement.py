@@ -3,14 +3,13 @@
 They decide whether two members may exchange Raft messages at all (docs/adr/0013-feature-levels.md).
 """
 
-import re
 from typing import NamedTuple
 
 from pykvd.common.levels import LOWEST, Level
 from pykvd.common.version import VERSION
 
-#: The oldest release whose members may run beside this one.
-OLDEST_PEER = "0.14"
+#: The oldest release whose members may run beside this one. It is the first that names itself.
+OLDEST_PEER = "0.15.0"
 
 _LEFT_OVER = (
     "one of the two has the data of an earlier cluster with the same IDs. Stop the member that is "
@@ -34,7 +33,7 @@ class Announcement(NamedTuple):
     peer_started: bool = False
     """Whether the peer has published its name in this member's cluster."""
     release: str = VERSION
-    """The member's release; if it names none, the newest release that it may be."""
+    """The member's release; empty if it is older than `OLDEST_PEER`."""
 
     @property
     def has_data(self) -> bool:
@@ -53,11 +52,11 @@ def refusal(receiver: Announcement, sender: Announcement) -> str:
     The text is worded for the log output of both members.
     """
     for role, old, new in (("sender", sender, receiver), ("receiver", receiver, sender)):
-        if _numbers(old.release) < _numbers(OLDEST_PEER):
+        if not old.release:
             return (
-                f"pykvd: the {role} is too old for this cluster: it runs release {old.release} or "
-                f"earlier, and {VERSION} runs only beside {OLDEST_PEER} and later. Upgrade one "
-                "member at a time to 0.14.1 first; or stop all members, install, and start all"
+                f"pykvd: the {role} is too old for this cluster: it names no release, and "
+                f"{VERSION} runs only beside {OLDEST_PEER} and later. Upgrade one member at a time "
+                f"to {OLDEST_PEER} first; or stop all members, install, and start all"
             )
         if old.highest < new.level:
             return (
@@ -72,10 +71,6 @@ def refusal(receiver: Announcement, sender: Announcement) -> str:
     if _disagree(receiver, sender) or _disagree(sender, receiver):
         return f"pykvd: the members disagree on who has been in the cluster: {_LEFT_OVER}"
     return ""
-
-
-def _numbers(release: str) -> list[int]:
-    return [int(each) for each in re.findall(r"[0-9]{1,9}", release)]
 
 
 def _disagree(identified: Announcement, other: Announcement) -> bool:

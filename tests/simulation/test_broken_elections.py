@@ -8,7 +8,6 @@ from pykvd.store.lessor import Lessor
 from tests.simulation import test_fast_elections as cases
 from tests.simulation.simulator.planted import FAULTS
 from tests.simulation.simulator.raft_checks import Violation
-from tests.simulation.simulator.world import ELECTION_SECONDS
 
 
 def test_the_simulation_detects_campaigning_without_pre_votes(monkeypatch):
@@ -33,33 +32,27 @@ def trust_own_clock(patch):
     FAULTS["renewals unconfirmed"][1](patch)
 
 
-def replace_any_leader(patch):
-    always = property(lambda self: self._raft.leader == 1 != self._raft.id, lambda *_: None)
-    patch.setattr(FastElection, "may_replace", always, raising=False)
-
-
-def forget_the_restart(patch):
-    patch.setattr(Confirmation, "grace", lambda _: ELECTION_SECONDS)
+def give_no_grace(patch):
+    patch.setattr(Confirmation, "grace", lambda _: 0.0)
 
 
 def end_grace_at_a_renewal(patch):
     patch.setattr(Lessor, "_restart", lambda self, each, now: self._run_until(each, now + each.ttl))
 
 
-#: What happens to the leader, the members of 0.4.0, and a fault that would end the lease early.
+#: What happens to the leader, the members that never poll, and a fault that ends the lease early.
 DEPOSED = [
     (cases.rejected, (), trust_own_clock),
     (cases.frozen, (), trust_own_clock),
     (cases.renewed_at_both, (), end_grace_at_a_renewal),
-    (cases.rejected, (1,), replace_any_leader),
-    (cases.others_restarted, (1,), forget_the_restart),
+    (cases.others_restarted, (), give_no_grace),
 ]
 
 
-@pytest.mark.parametrize(("event", "previous", "plant"), DEPOSED)
+@pytest.mark.parametrize(("event", "without_polls", "plant"), DEPOSED)
 def test_the_simulation_detects_injected_election_bugs_that_expire_a_renewed_lease_early(
-    event, previous, plant, monkeypatch
+    event, without_polls, plant, monkeypatch
 ):
     plant(monkeypatch)
     with pytest.raises(Violation, match="lease 1 of 8s, renewed at"):
-        cases.test_a_fast_election_never_expires_a_renewed_lease_early(event, previous)
+        cases.test_a_fast_election_never_expires_a_renewed_lease_early(event, without_polls)

@@ -156,29 +156,30 @@ def test_slow_disks_and_links_split_no_votes(size, sync, delay):
 
 
 @pytest.mark.parametrize(
-    ("size", "previous", "is_fast"), [(3, 1, False), (3, 2, False), (5, 1, False), (5, 2, True)]
+    ("size", "without_polls", "is_fast"),
+    [(3, 1, False), (3, 2, False), (5, 1, False), (5, 2, True)],
 )
-def test_with_a_release_0_4_member_failover_is_fast_only_if_leader_and_majority_are_newer(
-    size, previous, is_fast
+def test_failover_is_fast_only_if_the_leader_and_a_majority_have_fast_elections(
+    size, without_polls, is_fast
 ):
-    with cluster(size, previous=(previous,)) as script:
+    with cluster(size, without_polls=(without_polls,)) as script:
         leader = settled(script)
         script.put(leader, b"k1")
         leader.kill()
         assert (next_election(script)[0] < 3 * HEARTBEAT_SECONDS) == is_fast
 
 
-def test_a_0_4_leader_restarted_with_an_upgrade_is_replaced_at_once():
-    with cluster(previous=(1,)) as script:
+def test_a_leader_restarted_to_turn_fast_elections_on_is_replaced_at_once():
+    with cluster(without_polls=(1,)) as script:
         leader = settled(script)
-        leader.is_previous = False
+        leader.never_polls = False
         restart(leader)
         assert next_election(script)[0] < AT_ONCE
 
 
-def test_an_election_succeeds_when_a_member_of_release_0_4_is_a_rival_candidate():
+def test_an_election_succeeds_when_a_member_without_fast_elections_is_a_rival_candidate():
     for seed in range(4):
-        with cluster(delay=0.1, seed=seed, previous=(3,)) as script:
+        with cluster(delay=0.1, seed=seed, without_polls=(3,)) as script:
             settled(script).kill()
             script.run(HEARTBEAT_SECONDS * (2 + seed / 4))
             old = script.world.members[3]
@@ -187,11 +188,11 @@ def test_an_election_succeeds_when_a_member_of_release_0_4_is_a_rival_candidate(
 
 
 @pytest.mark.in_ci("1-*")
-@pytest.mark.parametrize("previous", [(), (2,), (2, 3)])
+@pytest.mark.parametrize("without_polls", [(), (2,), (2, 3)])
 @pytest.mark.parametrize("writes", [1, 2])  # the second puts the first one's commit into the log
 @pytest.mark.parametrize("seed", range(5))
-def test_a_crash_looping_former_leader_does_not_disrupt_the_new_leader(seed, writes, previous):
-    with cluster(seed=seed, previous=previous) as script:
+def test_a_crash_looping_former_leader_does_not_disrupt_the_new_leader(seed, writes, without_polls):
+    with cluster(seed=seed, without_polls=without_polls) as script:
         broken, healthy = settled(script), script.followers[0]
         script.world.faults.heal()  # from now on a failed member restarts within the timeout
         broken.disk.error = errno.ENOSPC, ("store",)
@@ -280,19 +281,22 @@ def renewed_at_both(script, leader):
 
 
 @pytest.mark.parametrize(
-    ("event", "previous"),
+    ("event", "without_polls"),
     [
         (rejected, ()),
         (frozen, ()),
         (renewed_at_both, ()),
         (rejected, (1,)),
+        (others_restarted, ()),
         (others_restarted, (1,)),
     ],
 )
-def test_a_fast_election_never_expires_a_renewed_lease_early(event, previous):
+def test_a_fast_election_never_expires_a_renewed_lease_early(event, without_polls):
     """The checks at the end of a script compare the lease's end with its last renewal."""
     for seed, size in enumerate((3, 5, 3, 3)):
-        with cluster(size, seed=seed, previous=previous, checkpoint_seconds=60.0) as script:
+        with cluster(
+            size, seed=seed, without_polls=without_polls, checkpoint_seconds=60.0
+        ) as script:
             leader = settled(script)
             script.do(leader, Method.GRANT, rpc.LeaseGrantRequest(ID=1, TTL=8))
             script.run(2 * HEARTBEAT_SECONDS)

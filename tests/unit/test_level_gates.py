@@ -381,7 +381,7 @@ def members_compare_their_leases_before_they_rise_from(level):
 
 @gate("TableComparison.tables", outcomes={4: None, 5: True})
 def the_consistency_checks_report_other_leases(level):
-    own = TableChecksums(9, level, 1, -1, 0, auth=0, leases=0, quotas=0, rows=0, lease_ids=0)
+    own = TableChecksums(9, level, 1, -1, *[0] * 9)
     return TableComparison(own, own._replace(lease_ids=1), own).tables().get("leases")
 
 

@@ -34,7 +34,7 @@ class InitialData(NamedTuple):
     essential_checksum: int | None = None
     """The same without those, in which healthy members can differ.
 
-    It is None before release 0.13.0, and if there are neither leases nor users.
+    It is None if there are neither leases nor users, and in a file that 0.12.0 has stored.
     """
 
     @classmethod

@@ -24,7 +24,6 @@ from pykvd.cluster.discovery.survey import MeetCaller, caller_of
 from pykvd.cluster.peer import wire
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.files import durable
-from pykvd.common.levels import HIGHEST
 from pykvd.store.datadir.known_cluster import KnownCluster
 
 if TYPE_CHECKING:
@@ -138,8 +137,7 @@ class BootstrapAcceptor:
         if kind == "hello":
             if caller := caller_of(request):
                 self._called_by(caller)
-            # Without "level", a member of 0.14 would take this one for a member of 0.2.0.
-            return {"level": HIGHEST, "has_seen_cluster": bool(self.known_cluster.refusal())}
+            return {"has_seen_cluster": bool(self.known_cluster.refusal())}
         if request["token"] != self.token:
             raise RpcError(Code.FAILED_PRECONDITION, OTHER_TOKEN)
         if kind == "chosen":

@@ -140,10 +140,7 @@ def caller_of(hello: dict[str, Any]) -> MeetCaller | None:
     """
     if not hello.get("standing"):
         return None
-    state = _decode_state(hello["standing"])
-    # A member of 0.14 sends the earlier identities of its cluster beside its report.
-    former = _texts(hello.get("former", state.former))
-    return MeetCaller(state._replace(former=former), _texts(hello["join"]))
+    return MeetCaller(_decode_state(hello["standing"]), _texts(hello["join"]))
 
 
 def as_json(state: MemberState) -> dict[str, object]:

@@ -41,7 +41,7 @@ COMPACTION = "compaction"
 TABLES = "tables"
 SHARED = "shared"
 #: The field by which a request for TABLES says that its sender raises no alarm for different users,
-#: roles, leases or quotas.
+#: roles, leases or quotas. A member of 0.15.0 responds only to such a request.
 ONLY_WARNS = "only_warns"
 #: The most records in one slice that members compare: about half a millisecond of the store's
 #: thread.
@@ -261,9 +261,7 @@ class MemberChecksums:
 
     async def _serve_tables(self, payload: bytes) -> bytes:
         query = json.loads(payload)
-        # A leader of 0.12.0 stops all writes for a TTL or a password hash, in which healthy members
-        # can differ. So tell it that this member cannot be compared.
-        found = await self.tables(query["index"]) if query.get(ONLY_WARNS) else None
+        found = await self.tables(query["index"])
         return _encode(found and found._asdict())
 
     async def _serve_shared(self, payload: bytes) -> bytes:

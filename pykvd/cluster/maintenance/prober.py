@@ -79,12 +79,9 @@ class Prober(PeriodicTask):
         except RpcError:
             return
         seconds.observe(perf_counter() - started)
-        # Compare clocks only if the response has a time: older releases respond to a ping without
-        # it.
-        if response:
-            responded_ns = (sent_ns + clock.elapsed_ns()) // 2
-            self._clocks_ns[member] = int.from_bytes(response, "big") - responded_ns
-            self._compare()
+        responded_ns = (sent_ns + clock.elapsed_ns()) // 2
+        self._clocks_ns[member] = int.from_bytes(response, "big") - responded_ns
+        self._compare()
 
     def _compare(self) -> None:
         members = len(self._local.membership.members)

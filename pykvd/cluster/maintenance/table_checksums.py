@@ -50,23 +50,20 @@ class TableChecksums(NamedTuple):
     quotas: int
     rows: int
     """How many rows were read."""
-    auth_status: int | None = None
-    """The checksum of the auth revision and whether auth is on. From here on, new in 0.13.0."""
-    users: int | None = None
+    auth_status: int
+    """The checksum of the auth revision and whether auth is on."""
+    users: int
     """The checksum of the users without their password hashes."""
-    roles: int | None = None
-    lease_ids: int | None = None
+    roles: int
+    lease_ids: int
 
     @classmethod
     def from_fields(cls, fields: Mapping[str, int]) -> "TableChecksums":
-        """Build the checksums from the `_asdict` form of a member of any release."""
-        return cls(**{name: fields[name] for name in cls._fields if name in fields})
+        """Build the checksums from another member's `_asdict` form, which may have more fields."""
+        return cls(**{name: fields[name] for name in cls._fields})
 
-    def by_table(self) -> dict[str, int | None]:
-        """Return the checksums that prove a difference, or None if a release lacks them.
-
-        The keys are the names of the tables in metrics and logs.
-        """
+    def by_table(self) -> dict[str, int]:
+        """Return the checksums that prove a difference, by each table's name in the log."""
         return {
             "auth": self.auth_status,
             "users": self.users,
@@ -163,7 +160,7 @@ class TableComparison(NamedTuple):
         expected = before if own is None else own.by_table()
         differs = {}
         for table, checksum in other.items():
-            if checksum is not None and table in comparable:
+            if table in comparable:
                 differs[table] = checksum != expected[table]
             elif checksum in (before[table], after[table]):
                 differs[table] = False

@@ -112,7 +112,6 @@ class SnapshotSender:
         channel = await PeerChannel.connect(url, self._limits, self._context.tls)
         try:
             metadata = self._context.handshake(peer.member_id).metadata()
-            metadata.append(wire.SNAPSHOT_VERSION)
             transfer = _Transfer(channel, channel.open(wire.SNAPSHOT, metadata), self._confirm)
             transfer.send(wire.encode_offer(offer))
             stall_timeout = self._limits.snapshot_stall_timeout

@@ -47,8 +47,6 @@ JOIN: Final = "/pykvd.peer.Peer/Join"
 """Served by running members: adds the caller, which has no data, as a learner."""
 
 SNAPSHOT_ID_BYTES: Final = 16
-SNAPSHOT_VERSION: Final = ("pykvd-snapshot-version", "2")
-"""The header without which a receiver of 0.14 would expect another digest."""
 _DIGEST_BYTES: Final = 4
 
 _LENGTH = struct.Struct(">I")
@@ -65,10 +63,8 @@ _DIGEST_TAG: Final = b"D"
 _RESUME_TAG: Final = b"S"
 _PROGRESS_TAG: Final = b"P"
 _PACKED_TAG: Final = b"Z"
-#: Instead of `RESUME`, from a receiver of 0.14 that is already installing the snapshot.
-_INSTALLING_TAG: Final = b"R"
 _WAITING_TAG: Final = b"W"
-_RESPONSE_TAGS: Final = (_RESUME_TAG, _PROGRESS_TAG, _INSTALLING_TAG, _WAITING_TAG)
+_RESPONSE_TAGS: Final = (_RESUME_TAG, _PROGRESS_TAG, _WAITING_TAG)
 
 
 class WireError(ValueError):
@@ -155,11 +151,6 @@ def decode_admission(data: bytes) -> tuple[int, int, list[bytes]]:
 
 # Handshakes.
 
-#: The newest release that does not name itself in its handshake.
-_LAST_UNNAMED: Final = "0.14.1"
-#: The newest release whose handshake also lacks the header `pykvd-token`.
-_LAST_TOKENLESS: Final = "0.10.0"
-
 
 def announcement_headers(announcement: Announcement) -> list[tuple[str, str]]:
     """Encode a member's release, feature level, identity and state as gRPC request headers."""
@@ -174,12 +165,10 @@ def announcement_headers(announcement: Announcement) -> list[tuple[str, str]]:
     ]
 
 
-def parse_announcement(
-    metadata: Mapping[str, str | bytes], unnamed: str = _LAST_UNNAMED
-) -> Announcement:
+def parse_announcement(metadata: Mapping[str, str | bytes]) -> Announcement:
     """Decode a peer's release, feature level, identity and state from its request headers.
 
-    `unnamed` stands for a release that the peer does not name. Raises RpcError INVALID_ARGUMENT.
+    Raises RpcError INVALID_ARGUMENT.
     """
     states = str(metadata.get("pykvd-state", "")).split(",")
     holds, started, peer_started = (name in states for name in _STATES)
@@ -189,7 +178,7 @@ def parse_announcement(
     except (KeyError, ValueError):
         raise RpcError(Code.INVALID_ARGUMENT, "peer: malformed handshake") from None
     identity = str(metadata.get("pykvd-identity", ""))
-    release = str(metadata.get("pykvd-release", unnamed))
+    release = str(metadata.get("pykvd-release", ""))
     return Announcement(level, highest, holds, identity, started, peer_started, release)
 
 
@@ -222,14 +211,13 @@ class Handshake:
     @classmethod
     def parse(cls, metadata: Mapping[str, str | bytes]) -> Handshake:
         """Decode the handshake in request headers. Raises RpcError INVALID_ARGUMENT without one."""
-        unnamed = _LAST_UNNAMED if "pykvd-token" in metadata else _LAST_TOKENLESS
         try:
             return cls(
                 cluster_id=int(str(metadata["pykvd-cluster"]), 16),
                 sender=int(str(metadata["pykvd-from"]), 16),
                 to=int(str(metadata["pykvd-to"]), 16),
                 urls=tuple(filter(None, str(metadata.get("pykvd-urls", "")).split(","))),
-                announcement=parse_announcement(metadata, unnamed),
+                announcement=parse_announcement(metadata),
                 token=unquote(str(metadata.get("pykvd-token", ""))),
             )
         except (KeyError, ValueError):

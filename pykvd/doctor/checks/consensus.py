@@ -111,11 +111,6 @@ def _gaps(facts: Facts) -> Iterator[Finding]:
     if unread := [each for each in facts.answering if each.scraped and not each.metrics]:
         text = f"no /metrics at the client URL of {names(unread)}: most checks were left out there"
         yield Finding(Severity.NOTE, text)
-    # Add a note for members too old to keep past values of their metrics. They are recognized by
-    # lacking the metric pykvd_clock_seconds, which came in the same release.
-    if old := [m for m in facts.members if m.windows and not m.metrics.each("pykvd_clock_seconds")]:
-        text = f"no history of metrics on {names(old)}: latencies and elections are of one second"
-        yield Finding(Severity.NOTE, text)
 
 
 def clusters(facts: Facts) -> Iterator[Finding]:

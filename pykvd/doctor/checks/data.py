@@ -391,6 +391,4 @@ def _backup_error(member: MemberFacts) -> str:
 
 
 def _backup_age(member: MemberFacts) -> float | None:
-    age = member.metrics.value("pykvd_backup_restorable_age_seconds")
-    # Fall back to the metric of the backup's lag, which is all that release 0.2.0 reports.
-    return member.metrics.value("pykvd_backup_lag_seconds") if age is None else age
+    return member.metrics.value("pykvd_backup_restorable_age_seconds")

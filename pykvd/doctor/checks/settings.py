@@ -87,8 +87,7 @@ def _ends(member: MemberFacts) -> Iterator[_End]:
             if labels.get("flag") == flag
         ]
         # A file of trusted CAs may still hold an old, unused CA after a rotation. So warn only of
-        # the CA that expires last, unless the member reports which CAs are in use, as it does from
-        # release 0.12.0.
+        # the CA that expires last, unless the member reports which CAs are in use.
         decisive = max(dates) if "trusted-ca" in flag else min(dates)
         yield min(needed, default=_End(decisive, which, advice))
 
@@ -98,7 +97,7 @@ def _advice(flag: str, member: MemberFacts) -> str:
         return _REPLACE
     return (
         f"restart {member.name}, which then generates a new certificate; if pykvd did not generate "
-        f"this one, or is older than 0.12.0, first delete {_GENERATED[flag]} in its data directory"
+        f"this one, first delete {_GENERATED[flag]} in its data directory"
     )
 
 

@@ -58,8 +58,8 @@ def check_range(request: RangeOp) -> None:
 def check_revision(store: Store, revision: int, *, is_replicated: bool = False) -> None:
     """Raise the API's error for a revision that cannot be read; 0 is the newest.
 
-    A replicated command may read a revision that a restore has skipped. Members of 0.14 allow that,
-    and all members must come to the same result.
+    A replicated command may read a revision that a restore has skipped. Logs of 0.14 may have such
+    commands, and must replay with the same result.
     """
     if revision == 0:
         return

@@ -93,7 +93,7 @@ def test_a_restored_cluster_with_a_member_of_the_last_release_skips_only_the_bum
         assert revision == cluster.wait_equal() < 2 * backup.BUMP_REVISION
 
 
-@pytest.mark.parametrize("old", [LAST], indirect=True)
+@pytest.mark.parametrize("old", ["0.14.1"], indirect=True)
 def test_a_member_that_was_restored_without_the_history_of_the_others_stays_out(backups, old):
     """Up to 0.14.1 a restore from an archive discarded the history."""
     revision = backups.revisions["later backup"]

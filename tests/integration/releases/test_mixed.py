@@ -51,12 +51,12 @@ def test_two_new_members_take_writes_at_level_5_and_the_last_release_joins_them(
         late.kind = old
         late.start()
         assert cluster.wait_equal() == 2
-        assert [level(each) for each in cluster] == [LOWEST] * 3
+        wait_until(lambda: all(level(each) == highest_level(old) for each in cluster), "its level")
         replace(late, PYKVD)
         wait_until(lambda: all(level(each) == HIGHEST for each in cluster), "the level")
 
 
-@pytest.mark.parametrize("old", ["0.10.0"], indirect=True)
+@pytest.mark.parametrize("old", ["0.14.1"], indirect=True)
 def test_a_member_that_is_too_old_is_refused_with_the_way_out_and_returns_upgraded(old):
     with clustered() as cluster:
         *others, late = cluster
@@ -65,7 +65,7 @@ def test_a_member_that_is_too_old_is_refused_with_the_way_out_and_returns_upgrad
             member.spawn()
         for member in cluster:
             wait_until(
-                lambda m=member: "to 0.14.1 first; or stop all" in m.messages(), "the advice"
+                lambda m=member: "to 0.15.0 first; or stop all" in m.messages(), "the advice"
             )
         for member in others:
             member.wait_ready()

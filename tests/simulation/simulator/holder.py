@@ -37,8 +37,7 @@ class Holder(Client):
             self.start(member, Method.KEEP_ALIVE, rpc.LeaseKeepAliveRequest(ID=self._lease_id))
             return
         self._member, self._lease_id = world.leader(), 0
-        # A leader of 0.4.0 promises too much after a pause, whatever the others do.
-        if self._member and not self._member.is_previous:
+        if self._member:
             request = rpc.LeaseGrantRequest(ID=world.next_number + 1000, TTL=TTL_SECONDS)
             self.start(self._member, Method.GRANT, request)
         else:

@@ -27,7 +27,7 @@ from tests.simulation.simulator.loop import ProcessLoop
 from tests.simulation.simulator.offered import Offered
 from tests.simulation.simulator.peers import SimulatedPeers
 from tests.simulation.simulator.rare import count_deferrals
-from tests.simulation.simulator.rollout import Release, behave_as_0_14
+from tests.simulation.simulator.rollout import Release, behave_as_last_release
 from tests.simulation.simulator.variety import varied
 
 if TYPE_CHECKING:
@@ -92,12 +92,9 @@ def _make_node(process: Process, config: NodeConfig, storage: Storage) -> Node:
     # The meter measures real time, which must not steer a run.
     node.timings.charge = lambda *_: None
     if process.release.is_old:
-        behave_as_0_14(node.feature_level)
-    if process.is_previous:
+        behave_as_last_release(node.feature_level)
+    if process.never_polls:
         node.raft._raft.config = replace(node.raft._raft.config, fast_elections=False)
-        node.local.renews_leases = lambda _: node.local.keeps_leases
-        node.leader.confirmation.request = lambda _: None
-        node.leader.confirmation.grace = lambda: config.election_timeout
     return node
 
 
@@ -152,8 +149,8 @@ class Process:
         """Whether it is started with --force-new-cluster."""
         self.release = self.next_release = Release.NEW
         """What it runs as, and what its next start runs."""
-        self.is_previous = host.id in self.world.plan.previous
-        """Whether it elects and renews as 0.4.0 does."""
+        self.never_polls = host.id in self.world.plan.without_polls
+        """Whether it runs without fast elections, as with --pre-vote=false."""
         self.refuses = False
         """Whether its host has outlived the process, and refuses connections."""
         self.steps_to_error = 0

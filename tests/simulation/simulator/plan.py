@@ -52,7 +52,7 @@ ROLLOUT_SHARE = 0.2
 
 LASTING_SHARE, ROT_SHARE, EVEN_SHARE, DISK_FAULTS_SHARE = 0.1, 0.08, 0.2, 0.25
 
-LINK_FAULTS_SHARE, PREVIOUS_SHARE = 0.4, 0.25
+LINK_FAULTS_SHARE, WITHOUT_POLLS_SHARE = 0.4, 0.25
 
 QUOTAS_SHARE = 0.25
 """Of the runs have quotas for prefixes."""
@@ -100,8 +100,8 @@ class Plan:
     strict_reconfig: bool = False
     priorities: tuple[int, ...] = ()
     """--leader-priority of the first hosts; the others have the default."""
-    previous: tuple[int, ...] = ()
-    """The hosts that elect and renew as 0.4.0 does."""
+    without_polls: tuple[int, ...] = ()
+    """The hosts that run without fast elections, as with --pre-vote=false."""
     holder: bool = False
     """Whether a further client renews leases at deposed leaders."""
     clients: int = 3
@@ -247,8 +247,10 @@ def draw_plan(rng: Random) -> Plan:
         others = plan.faults if rng.random() < 0.6 else ("firewall", "pause leader")
         plan.faults = (*others, *LINK_FAULTS)
         plan.holder = not plan.users
-    if rng.random() < PREVIOUS_SHARE:
-        plan.previous = tuple(rng.sample(range(1, plan.size + 1), rng.randint(1, plan.size - 1)))
+    if rng.random() < WITHOUT_POLLS_SHARE:
+        plan.without_polls = tuple(
+            rng.sample(range(1, plan.size + 1), rng.randint(1, plan.size - 1))
+        )
     if not (plan.lasting or plan.rot) and rng.random() < CROWD_SHARE:
         _crowd(plan, rng)
     plan.batches = rng.random() < 0.7

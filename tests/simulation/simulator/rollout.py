@@ -1,7 +1,6 @@
-"""Members of 0.14 and of today's release, which an operator upgrades and takes back.
+"""Members of 0.15 and of today's release, which an operator upgrades and takes back.
 
-A member of 0.14 is today's node that knows no level above 5, and as leader waits for every member
-before any rise. It is a violation if it meets a higher level.
+A member of 0.15 is today's node that knows no level above 6. It is a violation if it meets one.
 """
 
 from __future__ import annotations
@@ -12,7 +11,6 @@ from typing import TYPE_CHECKING
 from pykvd.common.etcd.methods import STORE_REVISION
 from pykvd.common.levels import HIGHEST, LOWEST, Level
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.store.announcement import holds_back
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.validate import compares_store_revision
 from pykvd.store.mvcc.operations import txn_of
@@ -27,6 +25,7 @@ if TYPE_CHECKING:
     from tests.simulation.simulator.member import Process
     from tests.simulation.simulator.world import World
 
+OLD_HIGHEST = Level.V0_15
 #: The store is never at revision 0, so it changes nothing. It needs level 2.
 NEW_REQUEST = rpc.TxnRequest(
     compare=[rpc.Compare(key=b"-", target=STORE_REVISION, mod_revision=0)],
@@ -37,8 +36,8 @@ NEW_REQUEST = rpc.TxnRequest(
 class Release(Enum):
     """What a process is started as."""
 
-    OLD = "0.14"
-    OLD_HELD = "0.14 with --hold-level"
+    OLD = "0.15"
+    OLD_HELD = "0.15 with --hold-level"
     HELD = "today's release with --hold-level"
     NEW = "today's release"
 
@@ -51,28 +50,22 @@ class Release(Enum):
         return self in (Release.HELD, Release.OLD_HELD)
 
 
-def behave_as_0_14(part: FeatureLevel) -> None:
-    """Give a node the announcement of 0.14, and its rule for raising the level."""
-    announcement = part.announcement
+def behave_as_last_release(part: FeatureLevel) -> None:
+    """Give a node the announcement of 0.15, and let it propose no level that 0.15 lacks."""
+    announcement, allowed_level = part.announcement, part._allowed_level
 
     def old_announcement(to):
         today = announcement(to)
-        return today._replace(highest=min(today.highest, Level.V0_7), release="0.14.1")
-
-    def allowed_level(announced):
-        if not announced or any(holds_back(each, Level.BASE) for each in announced):
-            return Level.BASE
-        # A leader that was removed is no longer among those that announce.
-        return min(Level.V0_7, *(each.highest for each in announced))
+        return today._replace(highest=min(today.highest, OLD_HIGHEST), release="0.15.0")
 
     part.announcement = old_announcement
-    part._allowed_level = allowed_level
+    part._allowed_level = lambda announced: min(allowed_level(announced), OLD_HIGHEST)
 
 
 def check_readable(process: Process, command: Command, request: Message) -> None:
     """A member is about to apply a command, which its release and the level must know."""
-    if command is Command.LEVEL and process.release.is_old and request.level > Level.V0_7:
-        raise Violation(f"m{process.id} runs 0.14 and meets level {request.level}")
+    if command is Command.LEVEL and process.release.is_old and request.level > OLD_HIGHEST:
+        raise Violation(f"m{process.id} runs 0.15 and meets level {request.level}")
     is_new = command is Command.TXN and compares_store_revision(txn_of(request))
     if is_new and process.node.local.level < Level.V0_3:
         raise Violation(f"m{process.id} meets a comparison of level 2 below that level")
@@ -84,8 +77,10 @@ class Rollout:
     def __init__(self, world: World) -> None:
         self._world = world
         self._rng = world.rng_for("rollout")
-        #: Members that have never run without holding the level back.
+        #: Members that have never allowed today's level, and of those the ones that have always run
+        #: with --hold-level.
         self._anchors: set[int] = set()
+        self._holders: set[int] = set()
 
     def begin(self) -> None:
         """Choose the releases of the first members, before they start."""
@@ -95,6 +90,8 @@ class Rollout:
             process.next_release = self._rng.choice(list(Release)) if mixed else old
             if process.next_release is not Release.NEW:
                 self._anchors.add(process.id)
+            if process.next_release.holds:
+                self._holders.add(process.id)
         self._later()
 
     def _later(self) -> None:
@@ -129,6 +126,8 @@ class Rollout:
             return
         if release is Release.NEW:
             self._anchors.discard(process.id)
+        if not release.holds:
+            self._holders.discard(process.id)
         world.count("member taken back" if release is Release.OLD else "member upgraded")
         world.note("m%d is restarted as %s", process.id, release.value)
         world.faults.note_trouble()
@@ -139,8 +138,9 @@ class Rollout:
         """In the end the level has risen if all members can follow, and not if one never could."""
         state = self._world.checks.truth.newest
         members = [self._world.members.get(each.id) for each in state.members]
-        if self._anchors & {each.id for each in state.members} and state.level > LOWEST:
-            raise Violation(f"the level rose although members {sorted(self._anchors)} hold it")
+        for holders, limit in ((self._anchors, OLD_HIGHEST), (self._holders, LOWEST)):
+            if holders & {each.id for each in state.members} and state.level > limit:
+                raise Violation(f"the level rose although members {sorted(holders)} hold it")
         if not all(each and not each.gone and not each.release.is_old for each in members):
             return
         if state.level < LOWEST:

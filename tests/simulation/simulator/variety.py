@@ -66,8 +66,7 @@ def with_variety(plan: Plan, rng: Random) -> Plan:
         variety=True,
         compare_seconds=0.2,
         faults=tuple(dict.fromkeys((*plan.faults, "stop", "pause"))),
-        # Members of 0.4.0 need equal election timeouts.
-        previous=(),
+        without_polls=(),
         # Without pre-votes a member whose clock is fast keeps the others from electing anybody.
         clock_skew=min(plan.clock_skew, 0.02),
         quiet_seconds=plan.quiet_seconds + 4 * max(ELECTION_TIMEOUTS),

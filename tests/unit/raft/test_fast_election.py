@@ -73,7 +73,7 @@ WITH_A_LEADER = {
         {},
         ["ticks 9", "poll 3", "ticks 1", "poll 3 > poll 2 3"],
     ),
-    "a leader of 0.4.0 takes the random timeout": (
+    "a leader without fast elections takes the random timeout": (
         {},
         [
             "heartbeat 2 hint=0",

@@ -299,13 +299,11 @@ class Confirmation:
         self._raft = driver.raft
         self._process = driver.process_soon
         self._timeout = local.config.election_timeout
-        # The grace period that this member expects of its successor. A release before 0.13.0 adds
-        # only an election timeout, even if that is shorter.
+        # The grace period that this member expects of its successor. A successor that is the
+        # only member adds just an election timeout, even if that is shorter.
         self._expected_grace = min(self._timeout, LEAST_GRACE_S)
         #: The seconds after which the leader asks for the next confirmation.
         self.interval = RECONFIRM_SHARE * self._expected_grace
-        self._now = asyncio.get_running_loop().time
-        self._started = self._now()
         self._asked = -math.inf
 
     def is_due(self, now: float) -> bool:
@@ -333,8 +331,4 @@ class Confirmation:
 
     def grace(self) -> float:
         """Return the seconds that this member, elected just now, adds to each lease."""
-        if self._local.alone:
-            return self._timeout
-        # A leader of 0.4.0 may go on renewing leases for two election timeouts after this member's
-        # restart, so no lease's clock may start before then.
-        return max(LEAST_GRACE_S, self._timeout, self._started + 2 * self._timeout - self._now())
+        return self._timeout if self._local.alone else max(LEAST_GRACE_S, self._timeout)
