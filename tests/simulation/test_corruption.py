@@ -6,7 +6,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pykvd.common.levels import HIGHEST
 from pykvd.pb import rpc_pb2 as rpc
+from tests.harness.levels import release_of
 from tests.simulation.simulator.corruption import KINDS, PAGE_BYTES
 from tests.simulation.simulator.operation import Method
 from tests.simulation.simulator.rollout import Release
@@ -71,9 +73,9 @@ def test_a_member_with_a_damaged_data_directory_refuses_to_start_unless_no_loss_
             script.until(lambda: damaged.serving)
 
 
-@pytest.mark.parametrize("release", [Release.NEW, Release.OLD_HELD])
+@pytest.mark.parametrize("level", [2, HIGHEST])
 def test_a_flipped_bit_in_the_stored_member_list_prevents_startup_from_feature_level_3_on(
-    monkeypatch: pytest.MonkeyPatch, release: Release
+    monkeypatch: pytest.MonkeyPatch, level: int
 ) -> None:
     def flip(member: Path, *_: object) -> None:
         (path,) = member.glob("db/*/data.mdb")
@@ -81,12 +83,13 @@ def test_a_flipped_bit_in_the_stored_member_list_prevents_startup_from_feature_l
 
     monkeypatch.setitem(KINDS, "store with a flipped bit", flip)
     script = Script()
-    for process in script.members:
-        process.next_release = release
-    with script:
+    if level < HIGHEST:  # so that the checks do not expect the level to rise
+        for process in script.members:
+            process.next_release = Release.OLD_HELD
+    with release_of(level), script:
         damaged = script.followers[0]
         script.run(1.0)
         damaged.crash()
         damaged.damage.strike("store with a flipped bit")
-        assert script.world.counts["store with a flipped bit: refused"] == (release is Release.NEW)
+        assert script.world.counts["store with a flipped bit: refused"] == (level >= 3)
         damaged.start()
