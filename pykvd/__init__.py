@@ -85,14 +85,6 @@ _HOMES = {
 }
 
 
-def _is_installed(name: str) -> bool:
-    """Return whether a public name's package is installed: pykvd-client lacks the server's."""
-    # Imported late, to keep `import pykvd` as cheap as possible.
-    from importlib.util import find_spec  # noqa: PLC0415
-
-    return name not in _HOMES or find_spec(".".join(_HOMES[name].split(".")[:2])) is not None
-
-
 def _load(name: str) -> object:
     # Imported late, to keep `import pykvd` as cheap as possible.
     from importlib import import_module  # noqa: PLC0415
@@ -101,14 +93,9 @@ def _load(name: str) -> object:
         value: object = import_module("pykvd.common.version").VERSION
     elif name in _HOMES:
         _refuse_both_distributions()
-        if not _is_installed(name):
-            import_module("pykvd.common.platforms").require_unix(f"pykvd.{name}")
-            advice = import_module("pykvd.common.hints").REPLACE_CLIENT
-            raise ModuleNotFoundError(
-                f"pykvd.{name} is not part of pykvd-client: {advice}",
-                name=_HOMES[name],
-            )
-        value = import_module("pykvd.common.lazy").load(_HOMES[name], name)
+        lazy = import_module("pykvd.common.lazy")
+        lazy.require_installed(_HOMES[name], f"pykvd.{name}")
+        value = lazy.load(_HOMES[name], name)
     else:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     globals()[name] = value
@@ -148,8 +135,11 @@ if not TYPE_CHECKING:
 
 
 def __dir__() -> list[str]:
+    # Imported late, to keep `import pykvd` as cheap as possible.
+    from pykvd.common.lazy import is_installed  # noqa: PLC0415
+
     return [
-        *filter(_is_installed, [*__all__, "open"]),
+        *(name for name in (*__all__, "open") if name not in _HOMES or is_installed(_HOMES[name])),
         "__doc__",
         "__file__",
         "__name__",

@@ -1,11 +1,14 @@
 """`pykvd.connect`: a client of a directory or of a cluster, chosen by one URL."""
 
+# A program loads only the client that its URL needs, and pykvd-client lacks `pykvd.daemon`.
+# ruff: noqa: PLC0415
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeVar
 
-import pykvd
 from pykvd.client.inputs.urls import Target, target_of
+from pykvd.common.lazy import require_installed
 
 if TYPE_CHECKING:
     from pykvd.client import AsyncClient, Client
@@ -38,15 +41,19 @@ def connect(url: str | None = None, *, default: str | None = None) -> Client:
     target = target_of(url, default)
     if target.directory:
         _require_server()
-        return _inside(target, pykvd.open(target.directory, **target.arguments))
-    return _inside(target, pykvd.Client(**target.arguments))
+        from pykvd.daemon import opening
+
+        return _inside(target, opening.open(target.directory, **target.arguments))
+    from pykvd.client import Client
+
+    return _inside(target, Client(**target.arguments))
 
 
 def connect_async(
     url: str | None = None, *, default: str | None = None
 ) -> AwaitableContext[AsyncClient]:
     """`pykvd.connect` for asyncio: await the result, or enter it with `async with`."""
-    from pykvd.client.aio.starting import AwaitableContext  # noqa: PLC0415 - imports asyncio
+    from pykvd.client.aio.starting import AwaitableContext
 
     target = target_of(url, default)
 
@@ -55,8 +62,12 @@ def connect_async(
 
     async def start() -> AsyncClient:
         if target.directory:
-            return _inside(target, await pykvd.open_async(target.directory, **target.arguments))
-        return _inside(target, pykvd.AsyncClient(**target.arguments))
+            from pykvd.daemon.aio import open_async
+
+            return _inside(target, await open_async(target.directory, **target.arguments))
+        from pykvd.client import AsyncClient
+
+        return _inside(target, AsyncClient(**target.arguments))
 
     return AwaitableContext(start)
 
@@ -64,7 +75,7 @@ def connect_async(
 def _require_server() -> None:
     """Say what a `file:` URL needs if only pykvd-client is installed."""
     try:
-        _ = pykvd.open
+        require_installed("pykvd.daemon.opening", "pykvd.open")
     except ModuleNotFoundError as error:
         text = f"a file: URL needs the server; {error}"
         raise ModuleNotFoundError(text, name=error.name) from None

@@ -17,9 +17,10 @@ from pykvd.client import errors
 from pykvd.client.core.steps import Plan
 from pykvd.client.history.rescue_advice import command_line, counted
 from pykvd.client.history.restores import describe_restore, restores
+from pykvd.client.history.revert_advice import GO_BACK, going_back
 from pykvd.client.history.undo_choice import listing
 from pykvd.client.history.undoing import Undo, WouldNotExpireError, is_touch
-from pykvd.client.history.undoing_prefix import GO_BACK, PartialUndo, Shortfall, going_back
+from pykvd.client.history.undoing_prefix import PartialUndo, Shortfall
 from pykvd.client.values import UndoResult
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.common.flags.values import BOOL, INT

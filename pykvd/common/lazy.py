@@ -1,6 +1,23 @@
 """Imports for a package that loads its names when they are first used."""
 
 from importlib import import_module
+from importlib.util import find_spec
+
+
+def is_installed(module: str) -> bool:
+    """Return whether a module's folder of `pykvd` is installed: pykvd-client lacks the server's."""
+    return find_spec(".".join(module.split(".")[:2])) is not None
+
+
+def require_installed(module: str, feature: str) -> None:
+    """Raise ModuleNotFoundError, with advice, if the module that a `feature` needs is missing."""
+    if not is_installed(module):
+        # Imported late, since a complete installation never needs them here.
+        from pykvd.common import hints, platforms  # noqa: PLC0415
+
+        platforms.require_unix(feature)
+        text = f"{feature} is not part of pykvd-client: {hints.REPLACE_CLIENT}"
+        raise ModuleNotFoundError(text, name=module)
 
 
 def load(module: str, name: str = "") -> object:

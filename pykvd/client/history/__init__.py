@@ -7,5 +7,5 @@ Read in this order:
   `guarded_writes`. `pykvctl import` and `backup restore` use those two as well.
 - `undoing` takes back the change of a key, and `undoing_prefix` the deletion of a prefix, which
   `undo_choice` and `accidents` choose.
-- For their warnings and hints: `delays`, `neighbours`, `rescue_advice`, `restores`.
+- For their warnings and hints: `delays`, `neighbours`, `restores`, and the files `*_advice`.
 """

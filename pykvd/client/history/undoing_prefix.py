@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import starmap
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.client import errors, txn
@@ -14,13 +13,10 @@ from pykvd.client.history import delays
 from pykvd.client.history.accidents import moments_before
 from pykvd.client.history.replaying import replay_of_prefix
 from pykvd.client.history.rescue_advice import (
-    counted,
     keeping_history,
-    prefix_for_command,
-    revert_command,
 )
 from pykvd.client.history.restores import check_not_skipped
-from pykvd.client.history.reverting import restores_any
+from pykvd.client.history.revert_advice import RevertAdvice
 from pykvd.client.history.undo_choice import Choice, ended_leases
 from pykvd.client.services import batches
 from pykvd.client.services.cancellation import was_refused
@@ -38,14 +34,6 @@ if TYPE_CHECKING:
     from pykvd.common.clocks import Duration
 
 REFUSALS: Final = (errors.NothingToUndo, errors.KeyChanged, errors.LeaseNotFound, errors.Compacted)
-GO_BACK: Final = "to go back to an earlier moment instead"
-"""How the advice of a refusal or a shortfall begins."""
-NO_REVERT: Final = (
-    "`pykvctl revert` would not restore these keys: it skips leased keys, and cannot reach "
-    "compacted values"
-)
-MOMENTS: Final = 3
-"""The most `revert` commands that the advice suggests."""
 
 
 class PartialUndo(NamedTuple):
@@ -121,7 +109,7 @@ class PrefixUndo:
         self._on_shortfall = on_shortfall
         self._without_lease = without_lease
         self._dry_run = dry_run
-        self._flags = flags
+        self._advice = RevertAdvice(engine, prefix, timeout, flags)
         self._choice = Choice(engine, prefix, timeout, without_lease=without_lease)
 
     def run(self, wanted: int) -> Plan[UndoResult]:
@@ -138,10 +126,10 @@ class PrefixUndo:
             if expired := self._choice.expired:
                 moments[min(expired.values())] += len(expired)
             if moments or self._choice.unrestored() or isinstance(error, errors.LeaseNotFound):
-                error.add_note((yield from self._advice(moments)))
+                error.add_note((yield from self._advice.choose(moments)))
             # No deletion is known, but values may have been overwritten, so suggest a revert.
             else:
-                error.add_note(self._going_back({}))
+                error.add_note(self._advice.spell({}))
             raise
 
     # The following methods choose the deletion to undo.
@@ -353,37 +341,5 @@ class PrefixUndo:
                 mended = keys if keys is expired else set(keys) - work.leased
                 moments[moment] += len(mended)
         if reasons or others:
-            advice = yield from self._advice(+moments, before)
+            advice = yield from self._advice.choose(+moments, before)
             self._on_shortfall(Shortfall(reasons, others, advice))
-
-    def _advice(self, moments: Counter[int], undone: int = 0) -> Plan[str]:
-        """Return advice to revert to some of the revisions in `moments`.
-
-        First comes the undo's own revision or else the latest, which takes back least. Then come
-        those that restore the most keys.
-        """
-        first = sorted(moments, key=lambda each: (each == undone, each))[-1:]
-        named = {each: moments[each] for each in first} | dict(moments.most_common(MOMENTS - 1))
-        with suppress(errors.EtcdError):  # a failed check must not hide the undo's own result
-            for each in list(named):
-                if not (yield from restores_any(self._engine, self._prefix, each, self._timeout)):
-                    del named[each]
-        return self._going_back(named) if named else NO_REVERT
-
-    def _going_back(self, moments: dict[int, int]) -> str:
-        prefix = prefix_for_command(self._engine, self._prefix, self._flags)
-        return going_back(prefix, moments, self._flags)
-
-
-def going_back(prefix: bytes, moments: dict[int, int], flags: Sequence[str]) -> str:
-    """Return the advice to revert; `moments` maps revisions to how many keys each restores."""
-
-    def command(revision: int | str, count: int) -> str:
-        purpose = f" for {counted(count)}" if count else ""
-        return f"`{revert_command(prefix, revision, *flags)}`{purpose}"
-
-    commands = " or ".join(starmap(command, moments.items())) or command("REVISION", 0)
-    return (
-        f"{GO_BACK}, run {commands}, first with --dry-run: it overwrites later values, and "
-        "leaves leased keys alone"
-    )
