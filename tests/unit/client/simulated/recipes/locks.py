@@ -361,8 +361,19 @@ class Electing(Contest):
             super().check_belief(actor, key, holds=holds)
 
     async def check_guard(self, actor, key, election):
-        if not self._skips_for(key):
+        if self._skips_for(key):
+            return
+        try:
             await super().check_guard(actor, key, election)
+        except RuntimeError:
+            # A late `resign` may also have ended an acquisition whose key was gone already.
+            program = self._programs[key.create_revision]
+            is_ended = any(
+                late.program == program and late.key != key and key.create_revision <= late.until
+                for late in self._late_resigns
+            )
+            if self.history.has(key) or not is_ended:
+                raise
 
     def has_left(self, key):
         return self._skips_for(key) or super().has_left(key)
