@@ -8,12 +8,11 @@ import inspect
 import sys
 import threading
 from functools import partial, update_wrapper
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from pykvd.client.errors import EtcdError
 from pykvd.client.locks import tenures
 from pykvd.client.locks.acquisitions import BaseAcquisition, R
-from pykvd.client.locks.key_watch import SHORT_HOLD
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -24,6 +23,9 @@ if TYPE_CHECKING:
     from pykvd.client.runtime.statements import F
 
 T = TypeVar("T")
+
+SHORT_HOLD: Final = 0.1
+"""Seconds before a lock's key is watched: most locks are released sooner, and cost no watch."""
 
 
 class _Call(NamedTuple):
@@ -89,8 +91,8 @@ def by_caller(method: F) -> F:
 class Acquisition(BaseAcquisition[R]):
     """One use of a lock, election or queue claim under asyncio; any exception gives it up."""
 
-    def __init__(self, runner: Runner, recipe: R) -> None:
-        super().__init__(recipe)
+    def __init__(self, runner: Runner, recipe: R, *, ends_with_lease: bool = False) -> None:
+        super().__init__(recipe, ends_with_lease=ends_with_lease)
         self._runner = runner
 
     @staticmethod
@@ -152,7 +154,7 @@ class Acquisition(BaseAcquisition[R]):
     def _watch(self, key_watch: KeyWatch[Any]) -> None:
         key_watch.on_stop = None
         if not self._runner.closed:
-            self._runner.spawn(key_watch.watch(0), key_watch.stop)
+            self._runner.spawn(key_watch.watch(), key_watch.stop)
 
     async def abandon(self) -> None:
         """Give up what the recipe holds: at once if servers respond, else in the background."""

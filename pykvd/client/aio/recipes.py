@@ -1,6 +1,6 @@
 """Locks, semaphores, elections and barriers: the recipes for asyncio.
 
-Several tasks may share an object: each use competes separately (see `recipes.acquisitions`).
+Several tasks may share an object: each use competes separately (see `locks.acquisitions`).
 """
 
 from __future__ import annotations
@@ -167,7 +167,12 @@ class Lock(_Contest["mutex.Mutex[Lease]"]):
         self._runner = runner
         places = self._n if isinstance(self, Semaphore) else None
         self._acquisitions = Acquisitions(
-            lambda: Acquisition(runner, mutex.Mutex(data, session.another(), places)),
+            Acquisition,
+            lambda: Acquisition(
+                runner,
+                mutex.Mutex(data, session.another(), places),
+                ends_with_lease=not session.given,
+            ),
             thread_local=thread_local,
         )
         self._block = Block(f"the {self._kind} {name!r}", timeout, on_lost)
@@ -289,7 +294,12 @@ class Election(_Contest["election.Candidacy[Lease]"]):
         self._value = arguments.data("value", value)
         self._block = Block(f"the lead of {name!r}", timeout, on_lost)
         self._acquisitions = Acquisitions(
-            lambda: Acquisition(runner, election.Candidacy(data, session.another())),
+            Acquisition,
+            lambda: Acquisition(
+                runner,
+                election.Candidacy(data, session.another()),
+                ends_with_lease=not session.given,
+            ),
             thread_local=thread_local,
         )
 
@@ -315,7 +325,7 @@ class Election(_Contest["election.Candidacy[Lease]"]):
     @property
     def lease(self) -> Lease | None:
         """The lease of the candidate's key; watch its `lost`."""
-        return self._candidacy.session.lease
+        return self._candidacy.session.share_lease()
 
     def held(self) -> Condition:
         """A condition for transactions that holds while this candidate leads.
@@ -473,6 +483,7 @@ class DoubleBarrier:
         key = arguments.key("name", name)
         self._shown = f"{key!r} for {number}"
         self._acquisitions = Acquisitions(
+            Acquisition,
             lambda: Acquisition(runner, barrier.DoubleBarrier(key, number, session.another())),
             thread_local=thread_local,
         )

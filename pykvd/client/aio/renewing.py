@@ -12,7 +12,6 @@ from pykvd.client.services.renewal_attempts import RENEWAL_MIN
 from pykvd.common.weak import WeakValues
 
 if TYPE_CHECKING:
-    from pykvd.client.aio.lease import Lease
     from pykvd.client.aio.runner import Runner
     from pykvd.client.services.leases import Keeper
 
@@ -48,16 +47,16 @@ class Renewer(PerProcess):
             event = self._lost[lease_id] = asyncio.Event()
         return event
 
-    def keep(self, lease: Lease, since: float) -> None:
+    def keep(self, lease_id: int, ttl: int, lost: asyncio.Event, since: float) -> None:
         """Renew a lease from now on; its time to live counts from `since`."""
-        self._keeper.add(lease.id, lease.ttl, lease.lost.set, since)
-        if lease.id not in self._new:
-            self._new[lease.id] = asyncio.get_running_loop().call_later(DELAY, self._tell, lease.id)
+        self._keeper.add(lease_id, ttl, lost.set, since)
+        if lease_id not in self._new:
+            self._new[lease_id] = asyncio.get_running_loop().call_later(DELAY, self._tell, lease_id)
 
-    def forget(self, lease: Lease) -> None:
+    def forget(self, lease_id: int) -> None:
         """Stop renewing a lease."""
-        self._keeper.remove(lease.id)
-        if timer := self._new.pop(lease.id, None):
+        self._keeper.remove(lease_id)
+        if timer := self._new.pop(lease_id, None):
             timer.cancel()
         self._changed.set()
 

@@ -57,9 +57,11 @@ T = TypeVar("T")
 class BaseAcquisition(OwningProcess, Generic[R]):
     """One use of a lock, election, claim or double barrier; the base for both clients."""
 
-    def __init__(self, recipe: R) -> None:
+    def __init__(self, recipe: R, *, ends_with_lease: bool) -> None:
         super().__init__()
         self.recipe = recipe
+        self.ends_with_lease = ends_with_lease
+        """Whether `recipe.abandon` undoes everything, at whichever line a plan was interrupted."""
         self.owner = weakref.ref(self.caller())
         self.delegated = self.is_delegated()
         self.abandoned = self.in_block = self.waiting = False
@@ -122,13 +124,19 @@ class Acquisitions(Generic[U]):
     """
 
     def __init__(
-        self, make: Callable[[], U], *, thread_local: bool = True, advice: str = ADVICE
+        self,
+        kind: type[BaseAcquisition[Any]],
+        make: Callable[[], U],
+        *,
+        thread_local: bool = True,
+        advice: str = ADVICE,
     ) -> None:
+        """`make` creates an acquisition of the class `kind`."""
         self._make = make
         self._thread_local = arguments.flag("thread_local", thread_local)
         self._advice = advice
-        self._latest = make()
-        self._caller = self._latest.caller
+        self._latest: U | None = None
+        self._caller = kind.caller
         self._last: WeakKeys[object, U] = WeakKeys()
         self._entered: dict[U, None] = {}
         """All active acquisitions; the holders among them are in the order in which they won."""
@@ -170,13 +178,14 @@ class Acquisitions(Generic[U]):
 
     def entering(self, use: U, plan: Plan[T]) -> Plan[T]:
         """Run `plan`, which waits for a lock or leadership, and mark `use` as waiting meanwhile."""
-        use.waiting = True
-        self._entered[use] = None
+        for other in self._entered.copy():
+            if not other.active:
+                self._entered.pop(other, None)
         try:
+            use.waiting = True
+            self._entered[use] = None
             for other in self._entered.copy():
-                if not other.active:
-                    self._entered.pop(other, None)
-                elif other is not use:
+                if other is not use and other.active:
                     self.competed = True
             return (yield from plan)
         finally:
@@ -302,7 +311,7 @@ class Acquisitions(Generic[U]):
         # outside `with` blocks, because a block releases its own when it ends.
         else:
             holding.sort(key=lambda use: use.in_block)
-        return holding or [self._latest]
+        return holding or [self._latest or self._make()]
 
     def _require_one(self, acquisitions: list[U]) -> None:
         if len(acquisitions) > 1:

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from pykvd.client import errors
 from pykvd.client.core.steps import Detach
@@ -36,13 +36,15 @@ from pykvd.client.services.cancellation import (
 from pykvd.client.txn import Draft, create_revision, delete, get, mod_revision, put, value
 from pykvd.client.values import RangeResult
 from pykvd.common import platforms
+from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.locks.line import Line
-    from pykvd.client.recipes.session import KeptLease
+    from pykvd.client.recipes.session import KeptLease, Session
     from pykvd.client.txn import Condition, Operation
     from pykvd.client.values import KeyValue, TxnResult
 
@@ -74,6 +76,7 @@ class ContenderKey:
         `shared` is the lease if it belongs to the caller. `unique` says that no other contender has
         the same `content`.
         """
+        self._name = name
         self.key = key
         self.revision = 0
         """The revision that created the key; 0 while the key is not known to exist."""
@@ -121,6 +124,32 @@ class ContenderKey:
             self._engine.on_owned(self._lease_id, self.revision, lambda: bool(left))
         return done
 
+    def enter_with_lease(self, session: Session[Any], deadline: float | None) -> Plan[bool | None]:
+        """Create the key and, as the session's own, its lease in one write.
+
+        Returns whether the key is the only one below the name; None if no such write is possible.
+        """
+        request = rpc.TxnRequest()
+        put_request = request.success.add().request_put
+        put_request.key = self.key
+        put_request.value = self._content
+        put_request.lease = self._lease_id
+        count = request.success.add().request_range
+        count.key = self._name + b"/"
+        count.range_end = prefix_end(count.key)
+        count.count_only = True
+        # Let this write exceed the storage quota a little: the program that cleans up a full store
+        # may need this lock.
+        fields = WriteRequest(spare_room=True)
+        try:
+            done = yield from session.begin_with(self._lease_id, request, fields, deadline)
+        except errors.Unimplemented:
+            return None
+        if done is None:
+            return None
+        self.revision = self._changed = done.header.revision
+        return done.responses[-1].response_range.count == 1
+
     def enter_after_others(
         self, line: Line, deadline: float | None, *reads: Operation
     ) -> Plan[TxnResult]:
@@ -154,10 +183,6 @@ class ContenderKey:
         info = yield from leases.time_to_live(self._engine, self._lease_id, timeout, keys=False)
         if info.ttl < 0:
             raise errors.SessionExpired
-
-    def put_request(self) -> rpc.PutRequest:
-        """Return the put that creates the key, for use in a write that is applied only once."""
-        return rpc.PutRequest(key=self.key, value=self._content, lease=self._lease_id)
 
     def exists(self) -> Condition:
         """A condition that holds as long as the key that we created exists."""

@@ -15,6 +15,7 @@ from pykvd.client.locks.key_watch import KeyWatch
 from pykvd.client.locks.line import Line, find
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import only, through_outages
+from pykvd.client.services import leases
 from pykvd.client.txn import never
 
 if TYPE_CHECKING:
@@ -69,7 +70,8 @@ class Candidacy(Generic[L]):
             raise
         except BaseException as failure:
             yield from self.abandon(failure, deadline)
-            if type(failure) is TimeoutError:
+            # Without a deadline, a TimeoutError can only be a signal handler's.
+            if type(failure) is TimeoutError and deadline is not None:
                 return False
             if isinstance(failure, errors.StoreRolledBack):
                 return (yield from self.campaign(value, deadline))
@@ -136,12 +138,28 @@ class Candidacy(Generic[L]):
             key_watch.stop()
 
     def _stand(self, value: bytes, deadline: float | None) -> Plan[ContenderKey]:
-        lease = yield from self.session.begin(deadline)
-        key = self._prefix + b"%x" % lease.id
+        is_alone = None
+        if self.session.lease is None:
+            entry = self._new_entry(value, leases.new_id())
+            is_alone = yield from entry.enter_with_lease(self.session, deadline)
+        if is_alone is None:
+            entry = yield from self._enter(value, deadline)
+        self._entry = entry
+        self.revision = entry.revision
+        if not is_alone:
+            yield from self.line.wait(entry, deadline)
+        return entry
+
+    def _new_entry(self, value: bytes, lease_id: int) -> ContenderKey:
+        key = self._prefix + b"%x" % lease_id
         shared = self.session.given_lease
-        entry = ContenderKey(
-            self._engine, self.name, key, value, lease.id, shared=shared, unique=False
+        return ContenderKey(
+            self._engine, self.name, key, value, lease_id, shared=shared, unique=False
         )
+
+    def _enter(self, value: bytes, deadline: float | None) -> Plan[ContenderKey]:
+        """Create the candidate's key under a lease that exists, or is granted by itself."""
+        entry = self._new_entry(value, (yield from self.session.begin(deadline)).id)
         try:
             yield from entry.enter_after_others(self.line, deadline)
         except GeneratorExit:
@@ -149,9 +167,6 @@ class Candidacy(Generic[L]):
         except BaseException as failure:  # an unanswered request may still create the key
             yield from entry.give_up(failure, deadline)
             raise
-        self._entry = entry
-        self.revision = entry.revision
-        yield from self.line.wait(entry, deadline)
         return entry
 
 

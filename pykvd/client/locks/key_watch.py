@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING, Final, Generic
+from typing import TYPE_CHECKING, Generic
 
 from pykvd.client import errors
 from pykvd.client.core import retry
@@ -17,12 +17,9 @@ from pykvd.client.runtime.log import logger
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.core.steps import Plan
+    from pykvd.client.core.steps import Plan, Signal
     from pykvd.client.locks.contender import ContenderKey
     from pykvd.client.recipes.session import Session
-
-SHORT_HOLD: Final = 0.1
-"""Seconds before a lock's key is watched: most locks are released sooner, and cost no watch."""
 
 
 class KeyWatch(Generic[L]):
@@ -38,7 +35,8 @@ class KeyWatch(Generic[L]):
         self._key = entry.key
         self._created = entry.revision
         self._deleted = self._stopped = False
-        self._stopping = self._engine.watches.signal()
+        self._stopping: Signal | None = None
+        """Ends the pause after a failure; made only then, since most locks never need it."""
         self._watcher: Watcher | None = None
         self.on_stop: Callable[[], object] | None = None
         """Set by a caller that has put off `watch`, to call that off."""
@@ -48,16 +46,11 @@ class KeyWatch(Generic[L]):
         """Whether the key is still there, as far as the client knows."""
         return not self._deleted and bool(self._lease and self._lease.alive)
 
-    def watch(self, pause: float = SHORT_HOLD) -> Plan[None]:
-        """Wait until the holder's key is deleted, starting to watch after `pause` seconds.
-
-        `stop` ends this plan.
-        """
+    def watch(self) -> Plan[None]:
+        """Wait until the holder's key is deleted, or until `stop`."""
         failures = 0
         reason = "the key was deleted"
         while True:
-            with contextlib.suppress(TimeoutError):
-                yield Await(self._stopping, self._engine.clock() + pause)
             try:
                 if self._is_needed():
                     yield from self._until_deleted()
@@ -73,7 +66,10 @@ class KeyWatch(Generic[L]):
                 break
             except errors.EtcdError:  # such as Compacted; each round reads the key again
                 failures += 1
-                pause = retry.pause(failures, 1)
+            self._stopping = stopping = self._engine.watches.signal()
+            if not self._stopped:
+                with contextlib.suppress(TimeoutError):
+                    yield Await(stopping, self._engine.clock() + retry.pause(failures, 1))
         if self._is_needed():
             logger().warning("no longer holding %r: %s", self._key, reason)
             if self._lease and not self._session.given:
@@ -84,7 +80,8 @@ class KeyWatch(Generic[L]):
         """Stop watching the key, without deleting it."""
         self._stopped = True
         if not self._session.inherited:
-            self._stopping.set()
+            if stopping := self._stopping:
+                stopping.set()
             if self.on_stop:
                 self.on_stop()
             if watcher := self._watcher:

@@ -127,7 +127,7 @@ class Leadership(Generic[L]):
     def watch_key(self) -> Plan[None]:
         """Step down when the leader's key is deleted; runs until then, or until `stop`."""
         assert self._candidacy.key_watch
-        return self._candidacy.key_watch.watch(0)
+        return self._candidacy.key_watch.watch()
 
     def outlasts(self, failure: BaseException, term: Term[L]) -> bool:
         """Whether to campaign again although the work has raised `failure`, which is then logged.

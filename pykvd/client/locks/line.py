@@ -14,7 +14,7 @@ from __future__ import annotations
 import contextlib
 import re
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from pykvd.client import errors
 from pykvd.client.core.misuse import quoted, warn_once
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.locks.contender import ContenderKey
     from pykvd.client.values import KeyValue
 
 #: Seconds after which a waiter reports the key that blocks it.
@@ -132,6 +131,19 @@ def _former_lease(pair: KeyValue) -> int:
     return (int(digits, 16) + 2**63) % 2**64 - 2**63
 
 
+class Entry(Protocol):
+    """The key with which a contender stands in the line."""
+
+    revision: int
+    """The revision that created the key."""
+
+    def is_same(self, pair: KeyValue) -> bool:
+        """Whether a read has found this key, and no later one of its name."""
+
+    def check(self, deadline: float | None) -> Plan[None]:
+        """Raise SessionExpired if the key no longer exists."""
+
+
 class LineReports(NamedTuple):
     """The functions that get a waiting contender's messages for the user."""
 
@@ -176,7 +188,7 @@ class Line:
         """Whether this contender has had to wait behind another one."""
         return bool(self._ahead)
 
-    def wait(self, entry: ContenderKey, deadline: float | None) -> Plan[None]:
+    def wait(self, entry: Entry, deadline: float | None) -> Plan[None]:
         """Wait until fewer than `n` of the contenders created before `entry` are left.
 
         Each waits for the `n` just before it only, so that a release wakes `n` waiters. Raises
@@ -189,7 +201,7 @@ class Line:
             poll_at = None if all(kv.lease for kv in found) else self._engine.clock() + POLL_S
             yield from self.behind({kv.key for kv in found}, found.revision, deadline, poll_at)
 
-    def ahead(self, entry: ContenderKey, deadline: float | None) -> Plan[RangeResult | None]:
+    def ahead(self, entry: Entry, deadline: float | None) -> Plan[RangeResult | None]:
         """Return the contenders of which one must leave before `entry` can hold; None if it holds.
 
         Raises:

@@ -20,9 +20,6 @@ from pykvd.client.recipes.waiting import only
 from pykvd.client.services import leases
 from pykvd.client.txn import get, never
 from pykvd.client.values import RangeResult
-from pykvd.common.etcd.keyrange import prefix_end
-from pykvd.pb import rpc_pb2 as rpc
-from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
@@ -65,7 +62,7 @@ class Mutex(Generic[L]):
     @property
     def holds(self) -> bool:
         """Whether this contender has the lock, as far as the client knows."""
-        return self.acquired and self.key_watch is not None and self.key_watch.lasts
+        return self._entry is not None and self.key_watch is not None and self.key_watch.lasts
 
     def acquire(self, deadline: float | None, *, blocking: bool) -> Plan[bool]:
         """Wait for the lock; at the deadline delete the key and return False.
@@ -77,8 +74,11 @@ class Mutex(Generic[L]):
         """
         entry = None
         try:
-            if entered := (yield from self._enter_with_lease(deadline)):
-                entry, is_alone = entered
+            is_alone = None
+            if not self.session.given:
+                entry = self._new_entry(leases.new_id())
+                is_alone = yield from entry.enter_with_lease(self.session, deadline)
+            if entry and is_alone is not None:
                 won = is_alone or (yield from self._wait(entry, deadline, blocking=blocking))
             else:
                 entry = self._new_entry((yield from self.session.begin(deadline)).id)
@@ -90,7 +90,8 @@ class Mutex(Generic[L]):
             raise
         except BaseException as failure:
             yield from self._give_up(entry, failure, deadline)
-            if type(failure) is TimeoutError:
+            # Without a deadline, a TimeoutError can only be a signal handler's.
+            if type(failure) is TimeoutError and deadline is not None:
                 return False
             if isinstance(failure, errors.StoreRolledBack):
                 return (yield from self.acquire(deadline, blocking=blocking))
@@ -134,32 +135,6 @@ class Mutex(Generic[L]):
         apart = new_token() + b"/" if shared and self.line.n > 1 else b""
         key = b"%b%b%x" % (self.line.prefix, apart, lease_id)
         return ContenderKey(self._engine, self._name, key, holder_value(), lease_id, shared=shared)
-
-    def _enter_with_lease(self, deadline: float | None) -> Plan[tuple[ContenderKey, bool] | None]:
-        """Create lease and key in one write; None if that is not possible.
-
-        Returns the key, and whether it is the only one below the lock's name.
-        """
-        if self.session.given:
-            return None
-        entry = self._new_entry(lease_id := leases.new_id())
-        request = rpc.TxnRequest()
-        request.success.add(request_put=entry.put_request())
-        count = request.success.add().request_range
-        count.key = self._prefix
-        count.range_end = prefix_end(self._prefix)
-        count.count_only = True
-        # Let this write exceed the storage quota a little: the program that cleans up a full store
-        # may need this lock.
-        fields = WriteRequest(spare_room=True)
-        try:
-            done = yield from self.session.begin_with(lease_id, request, fields, deadline)
-        except errors.Unimplemented:
-            return None
-        if done is None:
-            return None
-        entry.revision = done.header.revision
-        return entry, done.responses[-1].response_range.count == 1
 
     def _take(self, entry: ContenderKey, deadline: float | None, *, blocking: bool) -> Plan[bool]:
         """Compete for the lock under an existing lease; return whether the lock was won."""

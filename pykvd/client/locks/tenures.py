@@ -8,14 +8,26 @@ from __future__ import annotations
 
 import weakref
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.locks.acquisitions import BaseAcquisition
-
 _tenures: ContextVar[tuple[Tenure, ...]] = ContextVar("pykvd_tenures", default=())
+#: The length of `_tenures` at which `begin` next checks all of them.
+_full_check_at: ContextVar[int] = ContextVar("pykvd_tenures_checked", default=0)
+#: `begin` always checks this many of the latest tenures. A program that holds more locks than that
+#: would pay for all of them at each acquisition, so the rest are checked when their number doubles.
+#: An ended tenure that stays longer makes a guard stricter, never laxer.
+_CHECKED: Final = 16
+
+
+class Use(Protocol):
+    """What a tenure needs to know of its acquisition."""
+
+    @property
+    def active(self) -> bool:
+        """Whether the acquisition waits or holds."""
 
 
 class Tenure:
@@ -23,9 +35,9 @@ class Tenure:
 
     def __init__(self, call: Callable[[], object] | None) -> None:
         self._call = weakref.ref(call) if call else None
-        self._use: weakref.ref[BaseAcquisition[Any]] | None = None
+        self._use: weakref.ref[Use] | None = None
 
-    def stand_for(self, use: BaseAcquisition[Any]) -> None:
+    def stand_for(self, use: Use) -> None:
         """Name the acquisition that the call has made."""
         self._use = weakref.ref(use)
 
@@ -44,7 +56,13 @@ def begin(call: Callable[[], object] | None = None) -> Tenure:
     `call` is work that another task may run later; the tenure lasts while that object exists.
     """
     tenure = Tenure(call)
-    _tenures.set((tenure, *[each for each in _tenures.get() if each.lasts]))
+    earlier = _tenures.get()
+    checks_all = len(earlier) >= _full_check_at.get()
+    checked = len(earlier) if checks_all else _CHECKED
+    kept = (tenure, *[each for each in earlier[:checked] if each.lasts], *earlier[checked:])
+    _tenures.set(kept)
+    if checks_all:
+        _full_check_at.set(2 * len(kept))
     return tenure
 
 

@@ -12,7 +12,7 @@ from pykvd.client.core.origins import set_guard
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime import kept_leases
 from pykvd.client.services import expiring, leases
-from pykvd.client.services.cancellation import bounded, undo
+from pykvd.client.services.cancellation import bounded, undo, was_refused
 from pykvd.client.services.renewal_attempts import RENEWALS
 
 if TYPE_CHECKING:
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan, Signal
+    from pykvd.client.services.expiring import Revocation
     from pykvd.client.txn import Condition
     from pykvd.common.clocks import Duration
     from pykvd.pb import rpc_pb2 as rpc
@@ -70,7 +71,11 @@ def is_kept(lease: KeptLease) -> bool:
 
 
 class Session(Generic[L]):
-    """Grants, renews and revokes the lease of one contender."""
+    """Grants, renews and revokes the lease of one contender.
+
+    From before `begin_with` sends its write until servers have confirmed the lease's end, the lease
+    is in `lease` or in `_owed`. So `give_up` undoes an interrupt at any line between.
+    """
 
     def __init__(
         self, engine: Engine, ttl: Duration, given: L | None, make: Callable[[int, int, float], L]
@@ -90,6 +95,10 @@ class Session(Generic[L]):
         self.granted_at = 0.0
         self.ends_with_key = False
         """Whether servers end our own lease when the recipe's key is deleted."""
+        self._owed: Revocation | None = None
+        """Revokes a lease of ours that servers may have, although it is not in use."""
+        self._left: L | None = None
+        """A lease whose `let_go` has not returned yet."""
 
     @property
     def inherited(self) -> bool:
@@ -136,10 +145,10 @@ class Session(Generic[L]):
         """Grant our own lease in the Txn that puts the recipe's key; raises Unimplemented.
 
         Returns None if nothing is held: no operation ran, or the lease has ended already. `send`
-        replaces `expiring.write_with_leases`, for a caller that undoes a doubtful write itself.
+        replaces `expiring.write_with_leases`, for a caller that undoes a doubtful write itself;
+        other callers must `give_up` after a failure.
         """
         engine = self.engine
-        send = send or expiring.write_with_leases
         self.granted_at = self.engine.clock()
         fields.leases.add(ID=lease_id, TTL=self.ttl)
         lease = self._make(lease_id, self.ttl, self.granted_at)
@@ -151,10 +160,16 @@ class Session(Generic[L]):
         with kept_leases.requesting() as note:
             note(lease_id)
             try:
-                response = yield from send(engine, request, fields, deadline)
+                response = yield from (
+                    send(engine, request, fields, deadline)
+                    if send
+                    else expiring.write_with_leases(engine, request, fields, deadline, self._owe)
+                )
                 if not response.responses:
+                    self._owed = None
                     return None
                 self.lease = lease
+                self._owed = None
                 self.ends_with_key = True
                 # Renew the lease if that is due already: a retry gets the response of the first
                 # attempt, so the lease may have been granted long ago.
@@ -164,6 +179,7 @@ class Session(Generic[L]):
                     )
             except errors.LeaseNotFound:
                 self._leave()
+                self._owed = None
                 return None
             finally:
                 if self.lease is not lease:
@@ -180,6 +196,7 @@ class Session(Generic[L]):
         """Record that our key is off the lease; if servers then end the lease, skip revoking it."""
         if self.ends_with_key:
             self._leave()
+            self._owed = None
 
     def adopt(self, lease: L) -> None:
         """Make a newly granted lease this session's own, and renew it in the background."""
@@ -190,12 +207,21 @@ class Session(Generic[L]):
 
     def end(self, deadline: float | None = None) -> Plan[bool]:
         """Revoke our own lease, and with it its keys; False if it was gone. Raises EtcdError."""
-        lease_id = self._leave()
-        if lease_id is not None:
-            try:
-                yield from leases.revoke(self.engine, lease_id, bounded(self.engine, deadline))
-            except errors.LeaseNotFound:
+        self._leave()
+        if not (revoke := self._owed):
+            return True
+        try:
+            yield from revoke(bounded(self.engine, deadline))
+        except GeneratorExit:
+            raise
+        except BaseException as failure:
+            if not (isinstance(failure, errors.LeaseNotFound) or was_refused(failure)):
+                yield from undo(self.engine, revoke, failure)
+            self._owed = None
+            if isinstance(failure, errors.LeaseNotFound):
                 return False
+            raise
+        self._owed = None
         return True
 
     def end_quietly(self, deadline: float | None = None) -> Plan[None]:
@@ -208,16 +234,26 @@ class Session(Generic[L]):
 
         For the arguments see `undo`.
         """
-        lease_id = self._leave()
-        if lease_id is not None:
-            attempt = partial(leases.revoke_once, self.engine, lease_id)
-            yield from undo(self.engine, attempt, failure, deadline)
+        self._leave()
+        if revoke := self._owed:
+            yield from undo(self.engine, revoke, failure, deadline)
+            self._owed = None
+        # This comes last, since an interrupt within `let_go` can leave its event locked for ever.
+        if left := self._left:
+            left.let_go()
+            self._left = None
 
-    def _leave(self) -> int | None:
+    def _owe(self, revocation: Revocation | None) -> None:
+        self._owed = revocation
+
+    def _leave(self) -> None:
+        """Stop using and renewing our own lease; its revocation is then owed."""
         lease = self.lease
         if self.given or lease is None or lease.inherited:
-            return None
-        lease.let_go()
+            return
+        self._owed = partial(leases.revoke_once, self.engine, lease.id)
+        self._left = lease
         self.lease = None
         self.ends_with_key = False
-        return lease.id
+        lease.let_go()
+        self._left = None

@@ -26,10 +26,12 @@ T = TypeVar("T")
 WAKE = 0.25
 """A waiting caller wakes after so many seconds, to notice exceptions set by other threads."""
 SPARE = 0.02
-"""Seconds that a job's thread waits for more work, so that a loop of locks starts few."""
+"""Seconds that a job's thread waits for more work, so that a loop of jobs starts few."""
 
 _real_threads: set[int] = set()
 _spares: list[_Spare] = []
+#: The function as it was before any later monkey-patching.
+_start_real_thread = _thread.start_new_thread
 
 
 def _has_patched(module: str, question: str) -> bool:
@@ -69,7 +71,7 @@ def in_hub() -> bool:
     return isinstance(current, sys.modules["gevent.hub"].Hub)
 
 
-def make_thread(work: Callable[[], None], name: str = "pykvd-client") -> threading.Thread:
+def make_thread(work: Callable[[], None], name: str) -> threading.Thread:
     """Create a daemon thread for `work`, without starting it."""
 
     def run() -> None:
@@ -109,16 +111,23 @@ class Job(Generic[T]):
     def start(self) -> bool:
         """Start the job in another thread; False if none can start, as when Python exits."""
         run = partial(contextvars.copy_context().run, self._run)
-        return _start(run) if _is_patched() else _start_or_reuse(partial(_as_real, run))
+        if not _is_patched():
+            return _start_or_reuse(partial(_as_real, run))
+        if in_greenlet():
+            return _start(run)
+        # A greenlet would stand still whenever this real thread blocks, and end with it.
+        return _start(partial(_as_real, run), _start_real_thread)
 
-    def start_thread(self) -> None:
+    def start_thread(self, name: str = "pykvd-client") -> None:
         """Start the job in a `threading.Thread`, which debuggers and coverage tools follow.
 
         Raises RuntimeError if no thread can start.
         """
+        if _is_patched() and not in_greenlet() and self.start():
+            return
         if sys.is_finalizing():  # `Thread.start` would wait for ever
             raise RuntimeError("can't start new thread")
-        make_thread(partial(contextvars.copy_context().run, self._run)).start()
+        make_thread(partial(contextvars.copy_context().run, self._run), name).start()
 
     def run(self, deadline: float | None = None, undo: Callable[[], None] = lambda: None) -> T:
         """Start the job, wait for it, and return its result.
@@ -228,9 +237,9 @@ def _start_or_reuse(work: Callable[[], None]) -> bool:
     return _start(partial(_serve, [work]))
 
 
-def _start(run: Callable[[], None]) -> bool:
+def _start(run: Callable[[], None], start: Callable[..., int] | None = None) -> bool:
     try:
-        return not sys.is_finalizing() and bool(_thread.start_new_thread(run, ()))
+        return not sys.is_finalizing() and bool((start or _thread.start_new_thread)(run, ()))
     except RuntimeError as error:
         if "new thread" in str(error):
             return False

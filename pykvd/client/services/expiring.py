@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
     from pykvd.common.clocks import Duration
 
+    #: Makes the plan that revokes a lease, given a timeout.
+    Revocation = Callable[[float | None], Plan[None]]
+
 
 def write(
     engine: Engine,
@@ -85,38 +88,43 @@ def _revoke(engine: Engine, lease_ids: Iterable[int], error: Exception | None) -
 
 
 def write_with_leases(
-    engine: Engine, request: rpc.TxnRequest, fields: WriteRequest, deadline: float | None
+    engine: Engine,
+    request: rpc.TxnRequest,
+    fields: WriteRequest,
+    deadline: float | None,
+    owe: Callable[[Revocation | None], None],
 ) -> Plan[rpc.TxnResponse]:
-    """Send a Txn that also grants the leases listed in `fields`, for a lock or a queue's claim.
+    """Send a Txn that also grants the lease in `fields`; raises Unimplemented as `Extension` says.
 
-    The lock or claim renews these leases.
-
-    If the outcome stays unknown, the leases are revoked as `undo` says. The revocation has the same
-    writer identity, so no delayed attempt can grant them afterwards. Raises Unimplemented as
-    `Extension` says.
+    `owe` is told how to revoke the lease before the Txn is sent, and whenever that changes. So a
+    caller can undo the write after a failure or an interrupt at any line. While the outcome is
+    unknown, the revocation has the write's identity, so no delayed attempt can follow it.
     """
-    writer = engine.writers.take()
+    lease_id = fields.leases[0].ID
+    writers = engine.writers
+    writer = writers.take()
     doubts = list[bool]()
+    tell = partial(doubts.append, True)
     extension = Extension(fields, writer)
-    timeout = bounded(engine, deadline)
+    owe(partial(_revoke_as, engine, writer, lease_id))
     try:
-        tell = partial(doubts.append, True)
-        return (yield from engine.call(methods.TXN, request, timeout, None, tell, extension))
-    except GeneratorExit:
-        raise
-    except BaseException as failure:
-        if doubts:
-            yield from undo(engine, partial(_revoke_as, engine, writer, fields), failure, deadline)
-        raise
-    finally:
+        timeout = bounded(engine, deadline)
+        response = yield from engine.call(methods.TXN, request, timeout, None, tell, extension)
+    except errors.EtcdError:
         if not doubts:
-            engine.writers.idle.append(writer)
+            owe(None)
+            writers.idle.append(writer)
+        raise
+    owe(partial(leases.revoke_once, engine, lease_id))
+    if not doubts:
+        writers.idle.append(writer)
+    return response
 
 
 def _revoke_as(
-    engine: Engine, writer: WriteIdentity, fields: WriteRequest, timeout: float
+    engine: Engine, writer: WriteIdentity, lease_id: int, timeout: float | None
 ) -> Plan[None]:
-    for lease in fields.leases:
-        request = rpc.LeaseRevokeRequest(ID=lease.ID)
-        extension = Extension(WriteRequest(), writer)
-        yield from engine.call(methods.REVOKE, request, timeout, extension=extension)
+    writer.doubted = True
+    request = rpc.LeaseRevokeRequest(ID=lease_id)
+    extension = Extension(WriteRequest(), writer)
+    yield from engine.call(methods.REVOKE, request, timeout, extension=extension)

@@ -1,7 +1,8 @@
 """One use of a recipe, which an interrupt of its caller cannot leave half done.
 
-A signal's handler may raise between any two instructions. So the plans run in threads of their own,
-and the caller only starts one and waits. If it is interrupted, another thread undoes the work.
+A signal's handler may raise between any two instructions. If revoking its own lease undoes a recipe
+in any state, the caller makes the unary calls itself, as for a `put`. Waits, and all steps of other
+recipes, run in a thread that no signal reaches. After an interrupt another thread undoes the work.
 """
 
 from __future__ import annotations
@@ -10,14 +11,15 @@ import contextlib
 import sys
 import threading
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
-from pykvd.client.core.steps import Await, Pause, Receive
-from pykvd.client.errors import EtcdError
+from pykvd.client.core.steps import Await, Pause, Receive, Send
+from pykvd.client.errors import ClientClosed, EtcdError
 from pykvd.client.locks.acquisitions import BaseAcquisition, R
 from pykvd.client.runtime.threads import Job
 from pykvd.client.services.cancellation import GRACE
 from pykvd.client.sync.runner import POLL
+from pykvd.client.transport import CallError
 from pykvd.common import clocks
 from pykvd.common.caller_warnings import waiting_caller
 
@@ -34,16 +36,40 @@ class _Abandoned(BaseException):
     """Raised into a wait, as for a lock, whose caller has given up; like asyncio's cancellation."""
 
 
-class Acquisition(BaseAcquisition[R]):
-    """One use of a lock or similar recipe; its I/O runs in other threads, safe from Ctrl-C."""
+class _Unfinished(NamedTuple):
+    """Says that a plan has yielded a step which its caller's thread must not do."""
 
-    def __init__(self, runner: Runner, recipe: R) -> None:
-        super().__init__(recipe)
+    step: Step
+
+
+def _unary_calls(plan: Plan[T]) -> Plan[T | _Unfinished]:
+    """Run `plan` until it ends or asks for more than a unary call. Interrupts bypass `plan`."""
+    try:
+        step = next(plan)
+        while isinstance(step, Send):
+            try:
+                reply = yield step
+            except (CallError, ClientClosed) as failure:
+                step = plan.throw(failure)
+            else:
+                step = plan.send(reply)
+    except StopIteration as done:
+        return cast("T", done.value)
+    except BaseException:
+        plan.close()
+        raise
+    return _Unfinished(step)
+
+
+class Acquisition(BaseAcquisition[R]):
+    """One use of a lock or similar recipe by a blocking caller, safe from Ctrl-C."""
+
+    def __init__(self, runner: Runner, recipe: R, *, ends_with_lease: bool = False) -> None:
+        super().__init__(recipe, ends_with_lease=ends_with_lease)
         self._runner = runner
         self._steps: dict[Plan[Any], Step | None] = {}
         """The plans that run, each with its present step."""
         self._guard: object = None
-        self._unwatched: KeyWatch[Any] | None = None
 
     @staticmethod
     def caller() -> object:
@@ -61,7 +87,23 @@ class Acquisition(BaseAcquisition[R]):
         self._guard = statement.at_end(self.abandon_later)
 
     def run(self, plan: Plan[T]) -> T:
-        """Run the I/O steps of `plan` in another thread; on Ctrl-C, give up what was acquired."""
+        """Run the I/O steps of `plan`; on Ctrl-C, give up what was acquired."""
+        if not self.ends_with_lease:
+            return self._run_in_thread(plan, None)
+        try:
+            result = self._runner.settle(_unary_calls(plan))
+            if not isinstance(result, _Unfinished):
+                if not self.recipe.acquired:
+                    self._guard = None
+                return result
+            return self._run_in_thread(plan, result.step)
+        except BaseException:
+            if not self.abandoned:
+                self.abandon()
+            raise
+
+    def _run_in_thread(self, plan: Plan[T], step: Step | None) -> T:
+        """Let another thread run `plan`, from the `step` that it has yielded already, if any."""
         left: list[bool] = []
         caller = [sys._getframe()]
 
@@ -73,7 +115,7 @@ class Acquisition(BaseAcquisition[R]):
                 # already. So do not start: nothing would release what this thread acquires.
                 if left:
                     raise _Abandoned
-                return self._runner.settle(self._while_wanted(plan, left))
+                return self._runner.settle(self._while_wanted(plan, step, left))
             finally:
                 caller.clear()
                 if not self.recipe.acquired:
@@ -85,7 +127,7 @@ class Acquisition(BaseAcquisition[R]):
             caller.clear()
             self.abandon()
 
-        return Job(work, self._watch).run(undo=undo)
+        return Job(work).run(undo=undo)
 
     def end(self, plan: Plan[T]) -> T | None:
         """Run the I/O steps in `plan`, which release the lock, leadership or queue item.
@@ -95,18 +137,16 @@ class Acquisition(BaseAcquisition[R]):
         return self._runner.end(partial(self.run, plan))
 
     def watch(self, key_watch: KeyWatch[Any]) -> None:
-        """Have the thread that won the lock or election go on to watch its key for deletion.
+        """Soon start a thread that notices if the lock's or leader's key is deleted.
 
-        Raises ClientClosed.
+        Called by the plan that has won. Raises ClientClosed.
         """
         self._runner.check()
-        self._unwatched = key_watch
+        key_watch.on_stop = self._runner.call_soon(partial(self._watch, key_watch))
 
-    def _watch(self) -> None:
-        key_watch, self._unwatched = self._unwatched, None
-        if key_watch:
-            with contextlib.suppress(EtcdError):
-                self._runner.run_untraced(key_watch.watch())
+    def _watch(self, key_watch: KeyWatch[Any]) -> None:
+        with contextlib.suppress(ClientClosed):
+            self._runner.spawn(key_watch.watch(), key_watch.stop)
 
     def abandon(self) -> None:
         """Give up what the recipe holds or waits for; in the background if no server responds."""
@@ -136,13 +176,13 @@ class Acquisition(BaseAcquisition[R]):
             yield Pause(POLL)
         yield from self.recipe.abandon()
 
-    def _while_wanted(self, plan: Plan[T], left: list[bool]) -> Plan[T]:
+    def _while_wanted(self, plan: Plan[T], step: Step | None, left: list[bool]) -> Plan[T]:
         """Run the I/O steps of `plan`, but abort its waits once `left` says the caller gave up.
 
         Unary calls are still completed, so that their outcome is known and can be undone.
         """
         try:
-            step = next(plan)
+            step = step or next(plan)
             while True:
                 self._steps[plan] = step
                 if left and isinstance(step, Receive | Await | Pause):

@@ -72,7 +72,7 @@ class Lease:
         """Renew the lease in the background until it is revoked or the client is closed."""
         self._owner.check("lease")
         self._runner.check()
-        self._renewer.keep(self, self._since)
+        self._renewer.keep(self.id, self.ttl, self.lost, self._since)
 
     def refresh(self, *, timeout: Duration | None = None) -> int:
         """Renew the lease once; returns its new time to live. Raises LeaseNotFound."""
@@ -92,7 +92,7 @@ class Lease:
     def let_go(self) -> None:
         """Stop renewing the lease, which then counts as lost. Its keys stay until it expires."""
         if not self.inherited:
-            self._renewer.forget(self)
+            self._renewer.forget(self.id)
             self.lost.set()
 
     def revoke(self, *, timeout: Duration | None = None) -> None:

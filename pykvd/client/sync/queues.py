@@ -60,6 +60,7 @@ class Claim:
         on_rewrite: OnRewrite = "auto",
     ) -> None:
         self._acquisitions = Acquisitions(
+            Acquisition,
             lambda: Acquisition(
                 runner, claim.Claim(items, session.another(), attempts, retry_delay, on_rewrite)
             ),

@@ -4,21 +4,22 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING
 
 from pykvd.client.errors import ClientClosed
 from pykvd.client.runtime.forking import PerProcess
-from pykvd.client.runtime.threads import make_thread
+from pykvd.client.runtime.threads import Job
+from pykvd.client.runtime.timer import LONGEST_DELAY
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
+from pykvd.common import clocks
 from pykvd.common.weak import WeakValues
 
 if TYPE_CHECKING:
-    from pykvd.client.services.leases import Keeper
-    from pykvd.client.sync.lease import Lease
-    from pykvd.client.sync.runner import Runner
+    from collections.abc import Callable
 
-LINGER: Final = 0.02
-"""Seconds that the thread waits for another lease, so that a loop of locks starts only one."""
+    from pykvd.client.services.leases import Keeper
+    from pykvd.client.sync.runner import Runner
 
 
 class Renewer(PerProcess):
@@ -39,11 +40,11 @@ class Renewer(PerProcess):
         self._lost: WeakValues[int, threading.Event] = WeakValues()
         self._changed = threading.Lock()
         """Released to wake the thread."""
-        self._closing = threading.Lock()
-        """Released to end the thread's rest."""
         self._running = threading.Lock()
         """Held by the one thread that renews."""
-        self._thread: threading.Thread | None = None
+        self._job: Job[None] | None = None
+        self._new: dict[int, Callable[[], object]] = {}
+        """For each lease that the thread has not been told of yet, what cancels the telling."""
 
     def lost_event(self, lease_id: int) -> threading.Event:
         """The `lost` event, which all `Lease` objects with this id share."""
@@ -53,28 +54,36 @@ class Renewer(PerProcess):
             event = self._lost[lease_id] = threading.Event()
         return event
 
-    def keep(self, lease: Lease, since: float) -> None:
+    def keep(self, lease_id: int, ttl: int, lost: threading.Event, since: float) -> None:
         """Renew a lease from now on; its time to live counts from `since`."""
-        self._keeper.add(lease.id, lease.ttl, lease.lost.set, since)
-        self._wake()
-        if not self._running.locked():
-            make_thread(self._run, "pykvd-leases").start()
+        renewal = self._keeper.add(lease_id, ttl, lost.set, since)
+        if renewal.due < clocks.monotonic() + LONGEST_DELAY:
+            self._tell(lease_id)
+        else:  # most locks end sooner, and then cost no thread
+            self._new[lease_id] = self._runner.call_soon(partial(self._tell, lease_id))
 
-    def forget(self, lease: Lease) -> None:
+    def forget(self, lease_id: int) -> None:
         """Stop renewing a lease."""
-        self._keeper.remove(lease.id)
-        self._wake()
+        self._keeper.remove(lease_id)
+        if cancel := self._new.pop(lease_id, None):
+            cancel()
+        else:
+            self._wake()
 
     def close(self) -> None:
         """Stop the thread."""
         self._check_process()
         self._keeper.closed = True
         self._wake()
-        with contextlib.suppress(RuntimeError):
-            self._closing.release()
-        thread = self._thread
-        if thread is not None and thread is not threading.current_thread():
-            thread.join(CLOSE_TIMEOUT)
+        if self._job:
+            self._job.wait(clocks.monotonic() + CLOSE_TIMEOUT)
+
+    def _tell(self, lease_id: int) -> None:
+        self._new.pop(lease_id, None)
+        self._wake()
+        if not self._running.locked() and self._has_work():
+            job = Job(lambda: self._run(job))
+            job.start_thread("pykvd-leases")
 
     def _wake(self) -> None:
         # Releasing fails if the thread has been woken already.
@@ -84,16 +93,14 @@ class Renewer(PerProcess):
     def _has_work(self) -> bool:
         return not self._keeper.closed and self._keeper.wait_seconds() is not None
 
-    def _run(self) -> None:
-        # Check again after releasing `_running`: `keep` starts no thread while it is held.
+    def _run(self, job: Job[None]) -> None:
+        # Check again after releasing `_running`: `_tell` starts no thread while it is held.
         while self._has_work() and self._running.acquire(blocking=False):
             try:
-                self._thread = threading.current_thread()
-                # Create the locks here, so that they suit this thread if gevent has patched
+                self._job = job
+                # Create the lock here, so that it suits this thread if gevent has patched
                 # `threading`.
                 self._changed = threading.Lock()
-                self._closing = threading.Lock()
-                self._closing.acquire()
                 self._renew()
             except ClientClosed:
                 return
@@ -101,15 +108,7 @@ class Renewer(PerProcess):
                 self._running.release()
 
     def _renew(self) -> None:
-        while not self._keeper.closed:
-            seconds = self._keeper.wait_seconds()
+        while not self._keeper.closed and (seconds := self._keeper.wait_seconds()) is not None:
             # Windows cannot wait longer than 49 days.
-            pause = min(seconds or LINGER, threading.TIMEOUT_MAX)
-            if seconds != 0 and self._changed.acquire(timeout=pause):
-                # Pause briefly, or a loop of locks would wake this thread at each acquire and
-                # release.
-                self._closing.acquire(timeout=LINGER)
-            elif seconds is None:
-                return
-            else:
+            if not (seconds and self._changed.acquire(timeout=min(seconds, threading.TIMEOUT_MAX))):
                 self._runner.run(self._keeper.renew_due())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections import deque
+from contextvars import ContextVar
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar, cast
@@ -25,6 +26,7 @@ from pykvd.client.runtime.endings import is_reentrant
 from pykvd.client.runtime.finalizers import Finalizers
 from pykvd.client.runtime.forking import OwningProcess, PerProcess
 from pykvd.client.runtime.threads import Job, in_greenlet
+from pykvd.client.runtime.timer import Timer
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
 from pykvd.client.sync.deferring import DeferredEndings
 from pykvd.client.transport import CallError, Stream
@@ -44,6 +46,11 @@ HELPERS: Final = 4
 """The most threads that run plans in the background; they end when there is nothing to do."""
 POLL: Final = 0.005
 """Seconds between polls for unfinished plans; an interrupt could leave a `Condition` locked."""
+
+_interrupted_calls: ContextVar[int] = ContextVar("pykvd_interrupted_calls", default=0)
+"""How many unary calls are under way further up the stack, as below a signal handler. Such a call
+may hold its connection's lock or read its socket, so calls at each depth have their own transports.
+"""
 
 
 class Runner(PerProcess):
@@ -68,9 +75,9 @@ class Runner(PerProcess):
         super().__init__()
 
     def _begin(self) -> None:
-        self._transports: dict[tuple[str, bool], Transport] = {}
-        """The transports, by endpoint and by whether greenlets use them."""
-        self._lock = threading.Lock()
+        self._transports: dict[tuple[str, bool, int], Transport] = {}
+        """The transports, by endpoint, by whether greenlets use them, and by the calls' depth."""
+        self._lock = threading.RLock()
         self._ended = threading.Event()
         """Set when the transports are closed."""
         self._unsettled: set[object] = set()
@@ -81,6 +88,7 @@ class Runner(PerProcess):
         self._spawned: dict[Job[None], Callable[[], None]] = {}
         """The jobs of plans that run until they are stopped, each with its stop function."""
         self._deferred = DeferredEndings()
+        self._timers = {is_green: Timer(self._ended) for is_green in (False, True)}
 
     @property
     def closed(self) -> bool:
@@ -172,6 +180,10 @@ class Runner(PerProcess):
             self._spawned.pop(job, None)
             raise
 
+    def call_soon(self, call: Callable[[], None]) -> Callable[[], object]:
+        """Make `call` in another thread after a moment; return a function that cancels that."""
+        return self._timers[in_greenlet()].add(call)
+
     def cancel(self, close: Callable[[], None], *, defer: bool) -> None:
         """Call `close` now, or with `defer` soon in another thread."""
         self._check_process()
@@ -215,12 +227,17 @@ class Runner(PerProcess):
 
     def _do(self, step: Step) -> object:
         if isinstance(step, Send):
-            transport = self._transport(step.endpoint)
-            return transport.unary(step.path, step.request, step.deadline, step.metadata)
+            depth = _interrupted_calls.get()
+            transport = self._transport(step.endpoint, depth)
+            try:
+                _interrupted_calls.set(depth + 1)
+                return transport.unary(step.path, step.request, step.deadline, step.metadata)
+            finally:
+                _interrupted_calls.set(depth)
         if isinstance(step, Receive):
             return cast("Stream", step.stream).receive(step.deadline)
         if isinstance(step, Open):
-            transport = self._transport(step.endpoint)
+            transport = self._transport(step.endpoint, _interrupted_calls.get())
             if step.reconnect:
                 reconnect(transport)
             return transport.stream(step.path, step.deadline, step.metadata)
@@ -286,8 +303,8 @@ class Runner(PerProcess):
             return ClientClosed()
         return failure
 
-    def _transport(self, endpoint: str) -> Transport:
-        key = endpoint, in_greenlet()
+    def _transport(self, endpoint: str, depth: int) -> Transport:
+        key = endpoint, in_greenlet(), depth
         transport = self._transports.get(key)
         if transport is None:
             with self._lock:

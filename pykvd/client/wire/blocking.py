@@ -74,6 +74,9 @@ class BlockingTransport:
                 self._congested = None
             connection.wait(call, deadline, over)
         except TimeoutError:
+            if clocks.monotonic() < deadline:  # raised by a signal handler, as for an alarm
+                connection.cancel(call)
+                raise
             connection.doubt(started)
             if isinstance(deadline, SoftDeadline) and call.opened:
                 raise Overdue(BlockingStream(connection, call)) from None

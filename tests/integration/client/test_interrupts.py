@@ -12,8 +12,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from pykvd.client import AsyncClient, Client
+from pykvd.client import AsyncClient, Client, txn
+from pykvd.client.wire.blocking import BlockingTransport
 from tests.harness import PYKVD, eventually, wait_until
+from tests.harness.freezing import frozen
 
 
 class TimeLimitError(Exception):
@@ -88,12 +90,14 @@ WORKS = {
     "lock": lambda client, name: block(client.lock(name, ttl=600)),
     "given lease": lambda client, name: block(client.lock(name, lease=client.lease(600))),
     "election": lambda client, name: block(client.election(name, ttl=600)),
+    "semaphore": lambda client, name: block(client.semaphore(name, 2, ttl=600)),
     "double barrier": lambda client, name: block(client.double_barrier(name, 1, ttl=600)),
     "claim": lambda client, name: block(client.queue("jobs").claim(ttl=600)),
     "lead": lambda client, name: lambda: client.lead(name, lambda _: None, ttl=600),
 }
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("recipe", WORKS)
 def test_interrupting_the_with_block_of_a_lock_or_other_recipe_leaks_no_key_or_lease(
     client, name, recipe
@@ -182,6 +186,76 @@ def test_a_signal_ends_the_wait_for_a_lock_and_removes_the_waiters_key(client, n
             wait_until(lambda: client.count(name, prefix=True) == 1, "the waiter to leave")
     finally:
         signal.signal(signal.SIGUSR1, before)
+
+
+@pytest.mark.parametrize("recipe", ["lock", "semaphore", "election"])
+def test_an_uncontended_recipe_is_taken_and_released_in_the_callers_thread(
+    client, name, recipe, monkeypatch
+):
+    threads, unary = [], BlockingTransport.unary
+
+    def noting(transport, path, *arguments):
+        if "/Txn" in path or "/Lease" in path:
+            threads.append(threading.get_ident())
+        return unary(transport, path, *arguments)
+
+    monkeypatch.setattr(BlockingTransport, "unary", noting)
+    WORKS[recipe](client, name)()
+    assert threads == [threading.get_ident()] * 2
+
+
+@pytest.mark.timeout(300)
+def test_a_signal_handler_takes_a_lock_and_writes_at_any_line_of_its_threads_own_lock(client, name):
+    handled = []
+
+    def handler():
+        with client.lock(f"{name}-inner", ttl=600, timeout=20) as lock:
+            assert client.txn().when(lock.held()).then(txn.put(f"{name}-n", "")).commit().succeeded
+        handled.append(True)
+
+    def trace(frame, event, _):
+        # Tracing is off within a trace function, so the handler runs once for each line.
+        is_ours = f"{os.sep}pykvd{os.sep}client{os.sep}" in frame.f_code.co_filename
+        if is_ours and (place := (frame.f_code, frame.f_lineno)) not in seen and event == "line":
+            seen.add(place)
+            handler()
+        return trace if is_ours else None
+
+    seen, before = set(), sys.gettrace()
+    handler()
+    sys.settrace(trace)
+    try:
+        with client.lock(name, ttl=600, on_lost="raise"):
+            pass
+    finally:
+        sys.settrace(before)
+    assert len(handled) > 200
+    wait_until(lambda: client.count(name, prefix=True) == 1, "all releases")
+
+
+def test_an_alarms_timeout_error_reaches_the_caller_of_a_lock_at_a_frozen_server(
+    server, client, name
+):
+    def alarm(*_):
+        raise TimeoutError("the alarm")
+
+    client.put(f"{name}-first", "")
+    before = signal.signal(signal.SIGUSR1, alarm)
+    main = threading.main_thread().ident
+
+    def interrupt():
+        reading = lambda: sys._current_frames()[main].f_code.co_name == "_read_once"  # noqa: E731
+        wait_until(reading, "the call")
+        signal.pthread_kill(main, signal.SIGUSR1)
+
+    try:
+        with frozen(server.process.pid), ThreadPoolExecutor(1) as pool:
+            pool.submit(interrupt)
+            with pytest.raises(TimeoutError, match="the alarm"):
+                client.lock(name, ttl=600).acquire()
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+    assert client.lock(name).acquire(timeout=30)
 
 
 def test_looking_up_the_exit_attribute_of_a_lock_does_not_release_it(client, name):

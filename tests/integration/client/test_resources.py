@@ -109,7 +109,7 @@ def test_a_client_uses_one_connection_and_a_thread_only_while_it_keeps_leases(
             assert sockets() == before + 3  # one to the server, a pair to wake its reader
             assert threading.active_count() == threads
         with client.lease(30):
-            assert threading.active_count() == threads + 1
+            wait_until(lambda: threading.active_count() == threads + 1, "the thread of leases")
         wait_until(lambda: threading.active_count() == threads, "the thread of leases to end")
         client.get(name)
     assert sockets() == before

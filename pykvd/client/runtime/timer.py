@@ -1,0 +1,73 @@
+"""Puts off the start of a thread that a short lock or lease will never need."""
+
+from __future__ import annotations
+
+import _thread
+from contextvars import Context
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from pykvd.client.runtime.threads import Job
+
+if TYPE_CHECKING:
+    import threading
+    from collections.abc import Callable
+
+TICK: Final = 0.1
+"""Seconds between a timer's looks at its calls."""
+LONGEST_DELAY: Final = 2 * TICK
+IDLE_TICKS: Final = 5
+"""The timer's thread ends after so many ticks without a call."""
+
+
+class Timer:
+    """Makes each call after one to two ticks, unless it is cancelled before.
+
+    Adding or cancelling a call takes no lock and wakes no thread. So it costs no context switch,
+    and may be interrupted anywhere.
+    """
+
+    def __init__(self, ended: threading.Event) -> None:
+        """Create a timer whose thread stops when `ended` is set."""
+        self._ended = ended
+        self._calls: dict[Callable[[], None], bool] = {}
+        self._was_used = False
+        self._running = _thread.allocate_lock()
+        """Held by the one thread that makes the calls."""
+
+    def add(self, call: Callable[[], None]) -> Callable[[], object]:
+        """Make `call` soon; return a function that cancels it."""
+        self._calls[call] = self._was_used = True
+        # The thread serves later callers too, so it must not inherit this caller's context.
+        if not (self._running.locked() or Context().run(Job(self._run).start)):
+            raise RuntimeError("can't start new thread")
+        return partial(self._calls.pop, call, None)
+
+    def _run(self) -> None:
+        # Check again after releasing `_running`: `add` starts no thread while it is held.
+        while self._has_work() and self._running.acquire(blocking=False):
+            try:
+                self._tick_while_used()
+            finally:
+                self._running.release()
+
+    def _has_work(self) -> bool:
+        return (self._was_used or bool(self._calls)) and not self._ended.is_set()
+
+    def _tick_while_used(self) -> None:
+        idle_ticks = 0
+        while idle_ticks < IDLE_TICKS:
+            idle_ticks = 0 if self._has_work() else idle_ticks + 1
+            self._was_used = False
+            waiting = list(self._calls)
+            if self._ended.wait(TICK):
+                return
+            self._make(waiting)
+
+    def _make(self, calls: list[Callable[[], None]]) -> None:
+        for call in calls:
+            if self._calls.pop(call, False):
+                try:
+                    call()
+                except RuntimeError:  # no thread can start now, so try again at the next tick
+                    self._calls[call] = True
