@@ -1,4 +1,5 @@
-ARG BASE=python:3.12-slim-bookworm
+# These images are built with profile-guided optimization.
+ARG BASE=python:3.14-slim-bookworm
 
 FROM ${BASE} AS build
 # With `--build-arg PYKVD_COMPILE=0` the image is pure Python, and built without a compiler.

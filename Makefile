@@ -22,7 +22,12 @@ TESTS ?= tests
 SERVERS ?= pykvd,$(shell command -v cc >/dev/null && echo build/compiled,)etcd
 BY_FILE := --dist loadfile --no-loadscope-reorder
 WORKERS := -n 8 $(BY_FILE)
-ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH="$(CURDIR)/build/compiled:$(CURDIR)"
+# With more workers than this on two cores, costly tests fail although nothing is wrong.
+FEWER_WORKERS := -n 4 $(BY_FILE)
+# The image's Python.
+NEWEST ?= python3.14
+COMPILED ?= build/compiled
+ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH="$(CURDIR)/$(COMPILED):$(CURDIR)"
 # Left out are tests that break a rule in the running code, which compiled code does not allow, and
 # those that count what the interpreter does.
 COMPILED_PYTEST := $(ON_COMPILED) $(BIN)/pytest -o pythonpath= \
@@ -38,7 +43,7 @@ LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --
 
 .PHONY: help run cluster test integration costly interop long lint format check generate protos twins conformance bench crash sim sim-many fuzz soak audit \
 	recipes recipes-many links hosts full-size release-check lowest unpinned dist compiled compiled-core docs clean
-.PHONY: windows arm64 mutants
+.PHONY: windows arm64 mutants newest compiled-quick
 
 help:
 	@echo "make run          one node on $(CLIENT_URL), data in ./$(DATA_DIR)"
@@ -57,7 +62,7 @@ help:
 	@echo "make full-size    fill the default quota beside a slow bucket, follow the advice, restore (20 GB of disk)"
 	@echo "make windows      the client and the commands in a Python for Windows, under Wine (needs root)"
 	@echo "make arm64        the store, the log and conformance under qemu; move data there and back"
-	@echo "make release-check  every test that CI leaves out, with each parameter value once; resumes"
+	@echo "make release-check  what CI leaves out and a release needs; resumes"
 	@echo "make check        lint, test and integration: what a change must pass"
 	@echo "make protos       generate only pykvd/pb and the OpenAPI description"
 	@echo "make twins        generate only the blocking client"
@@ -78,6 +83,7 @@ help:
 	@echo "make dist         build the wheels and the source package, and try them"
 	@echo "make compiled     build the wheel with compiled modules, and run the tests on it"
 	@echo "make compiled-core  of those, the quick tests of the subjects that are compiled"
+	@echo "make newest       the quick tests on the image's Python, pure and compiled"
 	@echo "make build/compiled  only build it; make run then takes it"
 	@echo "make docs         build the pages of docs/ in ./site"
 	@echo "make clean        remove what the above made, except data directories"
@@ -110,7 +116,7 @@ cluster: $(VENV)/.run
 	@exec $(BIN)/python -m pykvd.embedded --log-level warn $(FLAGS)
 
 # Without compiled modules every process that a test starts would compile pykvd anew.
-test integration costly interop long links full-size release-check unpinned dist compiled bench windows arm64: export PYTHONDONTWRITEBYTECODE =
+test integration costly interop long links full-size release-check unpinned dist compiled compiled-quick bench windows arm64: export PYTHONDONTWRITEBYTECODE =
 
 # Without a path or -m, pytest runs the quick tests (tests/harness/plain_run.py).
 test: $(VENV)/.test
@@ -121,10 +127,10 @@ integration: $(VENV)/.dev
 
 # Status 5 says that TESTS has no such test.
 costly: $(VENV)/.dev
-	$(BIN)/python -m pytest $(WORKERS) -m "costly and not long" $(TESTS) $(FLAGS) || [ $$? = 5 ]
+	$(BIN)/python -m pytest $(FEWER_WORKERS) -m "costly and not long" $(TESTS) $(FLAGS) || [ $$? = 5 ]
 
 interop: $(VENV)/.dev
-	$(BIN)/python -m pytest $(WORKERS) -m "not long and interop"
+	$(BIN)/python -m pytest $(FEWER_WORKERS) -m "not long and interop"
 
 long: $(VENV)/.dev $(if $(COMPILED_LONG),build/compiled)
 	PYKVD_TEST_SEED=$(LONG_SEED) $(or $(COMPILED_LONG),$(BIN)/python -m pytest) $(LONG) --part=$(PART) \
@@ -185,6 +191,7 @@ conformance: $(VENV)/.dev
 
 bench: $(VENV)/.dev $(findstring build/compiled,$(SERVERS))
 	$(BIN)/python -m benchmarks embedded
+	$(BIN)/python -m benchmarks workers
 	$(BIN)/python -m benchmarks everyday $(FLAGS)
 	$(BIN)/python -m benchmarks bandwidth $(FLAGS)
 	for each in steady load bulk scale queues lists past many-keys restored outages command-line commands neighbours idle slow-links; do \
@@ -231,8 +238,9 @@ dist: $(VENV)/.dev
 	$(BIN)/python -m pytest -m long tests/integration/packaging
 
 # In an isolated environment, as `PYKVD_COMPILE=1 pip install` builds it.
-build/compiled: $(SOURCES) | $(VENV)/.python
+$(COMPILED): $(SOURCES) | $(VENV)/.python
 	rm -rf build dist/pykvd-*-cp3*.whl
+	rm -rf $@
 	PYKVD_COMPILE=1 $(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir dist .
 	$(BIN)/python -m pip install --quiet --no-deps --target $@ dist/pykvd-*-cp3*.whl
 
@@ -245,6 +253,12 @@ compiled-core:
 	$(MAKE) compiled ROUNDS=2 FLAGS="-n 3 -m 'not (long or slow or interop or costly)'" \
 	  TESTS="$(addprefix tests/unit/,api cluster common net raft store) tests/conformance \
 	  tests/simulation/test_simulation.py tests/integration/cluster/test_every_rpc.py"
+
+newest:
+	$(MAKE) test compiled-quick PYTHON=$(NEWEST) VENV=$(VENV)-newest COMPILED=$(VENV)-newest/compiled
+
+compiled-quick: $(COMPILED) $(VENV)/.test
+	$(COMPILED_PYTEST) -n 3 $(BY_FILE)
 
 lowest: $(VENV)/.python
 	$(BIN)/python scripts/lowest.py
@@ -259,7 +273,7 @@ docs: $(VENV)/.docs
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
 clean:
-	rm -rf $(VENV) $(VENV)-unpinned build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .hosts .platforms .coverage
+	rm -rf $(VENV) $(VENV)-unpinned $(VENV)-newest build dist site *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz .hosts .platforms .coverage
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # The stamps say which packages an environment holds; they are newer than what asked for them.

@@ -14,7 +14,7 @@ import psutil
 import pytest
 
 SLOWEST_FILES = 20
-#: The seconds that `_fixed_work` takes on the machine on which the budgets were set.
+#: The seconds that the work in `speed` takes on the machine on which the budgets were set.
 REFERENCE_S = 0.005
 
 
@@ -37,10 +37,11 @@ def _cpu_seconds() -> float:
     return total
 
 
-def _fixed_work() -> float:
+def speed() -> float:
+    """How many times as fast as the reference machine this one is just now."""
     began = time.thread_time()
     sorted({str(number): number for number in range(20_000)})
-    return time.thread_time() - began
+    return REFERENCE_S / (time.thread_time() - began)
 
 
 class CpuBudget:
@@ -66,7 +67,7 @@ class CpuBudget:
                 before, self._counted = self._counted, _cpu_seconds()
                 # The properties travel from a worker to the main process with the report.
                 item.user_properties.append(("cpu", max(self._counted - before, 0)))
-                item.user_properties.append(("speed", REFERENCE_S / _fixed_work()))
+                item.user_properties.append(("speed", speed()))
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         file = report.nodeid.partition("::")[0]

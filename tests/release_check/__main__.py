@@ -3,36 +3,46 @@
     python -m tests.release_check                  # all steps
     python -m tests.release_check simulations      # some of them
 
+It fails if it takes more CPU time than its budget. The long tests with processes are left to the
+nightly run, except those in `guarantees.txt`, which check docs/guarantees.md and stored data.
 Seeds are fixed. A case that has passed is kept until the source, the harness or its folder changes.
 """
 
 import os
+import resource
 import subprocess
 import sys
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from statistics import median
 
+from tests.harness.cpu_budget import speed
 from tests.harness.long import ROOT
 from tests.harness.models import SEED_VARIABLE
 from tests.release_check.fingerprints import of_folder
 from tests.release_check.plugin import read_record
 
 SEED = "1"
+#: The seconds of CPU that a whole run may take on the reference machine of `cpu_budget.py`.
+CPU_BUDGET_S = 4200
+#: With more workers than this on two cores, tests with deadlines fail although nothing is wrong.
+WORKERS = 4
 #: The own folder of the steps that are kept as a whole. The others keep single cases, except
 #: `audit`, whose result depends on the day.
 FOLDERS = {
-    "compiled": "tests/conformance",
+    "newest": "tests/unit",
     "packages": "tests/integration/packaging",
     "links": "tests/links",
 }
 #: This step needs an idle machine, so it runs after all others have ended.
 ALONE = "links"
+GUARANTEES = Path(__file__).with_name("guarantees.txt")
 SLOWEST_FILES = 20
 VIRTUAL_TIME = ("tests/simulation", "tests/unit")
 CASE_TIMEOUT_S = 1800
-#: A simulation gets hardly any CPU until the step `processes` ends, which may take an hour.
+#: A simulation gets hardly any CPU while other steps compute.
 SIMULATION_TIMEOUT_S = CASE_TIMEOUT_S + 3600
 
 
@@ -58,11 +68,11 @@ def steps_of(folder: Path) -> dict[str, list[str]]:
             *tests("simulations", 2, "long or costly", *VIRTUAL_TIME),
             f"--force-timeout={SIMULATION_TIMEOUT_S}",
         ],
-        "costly": tests("costly", 8, "costly and not long", *others),
-        "processes": tests("processes", 8, "long and not needs_cpu", *others),
+        "costly": tests("costly", WORKERS, "costly and not long", *others),
+        "guarantees": tests("guarantees", WORKERS, "long and not needs_cpu", f"@{GUARANTEES}"),
         "demanding": tests("demanding", 2, "long and needs_cpu", *others),
-        "compiled": ["make", "compiled-core"],
-        "packages": ["make", "lowest", "dist", "unpinned"],
+        "newest": ["make", "newest"],
+        "packages": ["make", "lowest", "dist"],
         "audit": ["make", "audit"],
         "links": ["make", "links", f"FLAGS=--seed={SEED}"],
     }
@@ -104,8 +114,23 @@ def print_times(folder: Path) -> None:
         print(f"{float(times.read_text()):7.0f} s  {times.stem}")
 
 
+def children_cpu() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+def is_within_budget(cpu: float, speeds: list[float]) -> bool:
+    used = cpu * median(speeds)
+    print(f"CPU: {cpu:.0f} s here, which is {used:.0f} s of a budget of {CPU_BUDGET_S} s")
+    if used > CPU_BUDGET_S:
+        print("FAILED: over budget. Make tests cheaper, or leave them to the nightly run")
+    return used <= CPU_BUDGET_S
+
+
 def main(names: list[str]) -> int:
     began = time.monotonic()
+    cpu_before = children_cpu()
+    speeds = [speed()]
     folder = ROOT / ".pytest_cache" / "release-check"
     steps = steps_of(folder)
     if unknown := set(names) - set(steps):
@@ -121,6 +146,8 @@ def main(names: list[str]) -> int:
             for name, command in chosen.items()
             if name != ALONE
         ]
+        for each in runs:
+            each.add_done_callback(lambda _: speeds.append(speed()))
         try:
             has_passed = all([each.result() for each in runs])  # noqa: C419 - waits for all
         finally:
@@ -129,6 +156,7 @@ def main(names: list[str]) -> int:
         has_passed &= run(ALONE, chosen[ALONE], folder)
     print_times(folder)
     print(f"{time.monotonic() - began:7.0f} s  this run")
+    has_passed &= is_within_budget(children_cpu() - cpu_before, speeds)
     if has_passed and len(chosen) == len(steps):
         print("The release check has passed.")
     return 0 if has_passed else 1

@@ -122,3 +122,19 @@ def test_a_second_run_repeats_only_the_steps_that_failed_and_each_prints_its_tim
     said = capsys.readouterr().out
     assert " s  links\n" in said
     assert said.endswith("The release check has passed.\n")
+
+
+def test_a_run_whose_steps_take_more_cpu_than_the_budget_fails(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(steps, "steps_of", lambda _: {"audit": [sys.executable, "-c", ""]})
+    monkeypatch.setattr(steps, "ROOT", tmp_path)
+    monkeypatch.setattr(os, "environ", dict(os.environ))
+    assert steps.main([]) == 0
+    monkeypatch.setattr(steps, "CPU_BUDGET_S", 0)
+    assert steps.main([]) == 1
+    assert "over budget" in capsys.readouterr().out
+
+
+def test_the_listed_guarantees_exist():
+    for line in steps.GUARANTEES.read_text().splitlines():
+        file, _, test = line.partition("::")
+        assert f"def {test}" in (steps.ROOT / file).read_text(), line
