@@ -105,27 +105,30 @@ class _Pykvd:
         self.db.queue(key).put_many([VALUE] * BATCH)
 
 
+@contextmanager
+def serving_redis(root: str, launcher: list[str]) -> Iterator[int]:
+    """Run a Redis that syncs each write, at the socket `root/socket`; gives its process ID."""
+    command = [*launcher, "redis-server", "--port", "0", "--unixsocket", f"{root}/socket"]
+    command += ["--dir", root, "--save", "", "--appendonly", "yes", "--appendfsync", "always"]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as server:
+        try:
+            while not accepts_connections(f"{root}/socket", 1):
+                if server.poll() is not None:
+                    raise OSError("redis-server did not start")
+                time.sleep(0.01)
+            yield server.pid
+        finally:
+            server.terminate()
+
+
 class _Redis:
     """The same with redis-py."""
+
+    serving = staticmethod(serving_redis)
 
     def __init__(self, root: str) -> None:
         self.db = redis.Redis(unix_socket_path=f"{root}/socket")
         self._batches = itertools.count()
-
-    @staticmethod
-    @contextmanager
-    def serving(root: str, launcher: list[str]) -> Iterator[int]:
-        command = [*launcher, "redis-server", "--port", "0", "--unixsocket", f"{root}/socket"]
-        command += ["--dir", root, "--save", "", "--appendonly", "yes", "--appendfsync", "always"]
-        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as server:
-            try:
-                while not accepts_connections(f"{root}/socket", 1):
-                    if server.poll() is not None:
-                        raise OSError("redis-server did not start")
-                    time.sleep(0.01)
-                yield server.pid
-            finally:
-                server.terminate()
 
     def get(self, _: str) -> None:
         self.db.get("k")

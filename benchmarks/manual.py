@@ -45,6 +45,7 @@ PARTS = {
     "outages": Part("outages --only '(?!failover).*'", "--only killed", "pause", "(?!pause)"),
     "neighbours": Part("neighbours --only 'lists|delete'", "--only lists", "worst (Put|Get)"),
     "embedded": Part("embedded"),
+    "workers": Part("workers", "--jobs 3000 --only no-op.*"),
     "slow-links": Part("slow-links --only leader --seconds 2", "--seconds 0.5", "mean latency, "),
     "bulk": Part("bulk --keys 50000", "--keys 1000"),
     "history": Part("history", "--revisions 500"),
@@ -73,6 +74,9 @@ def _single_figures(parts: dict[str, Tables]) -> dict[str, float]:
     if "outages" in parts:
         pauses = parts["outages"]["pause of writes, s"]["leader killed"]
         figures |= {f"pause-{name}": seconds for name, seconds in pauses.items()}
+    if "workers" in parts:
+        rates = parts["workers"][RATE]["no-op jobs"]
+        figures |= {f"jobs-{name}": rate for name, rate in rates.items()}
     return figures
 
 

@@ -1,5 +1,7 @@
 """The benchmark of queues."""
 
+import re
+
 import pytest
 from click.testing import CliRunner
 
@@ -14,3 +16,15 @@ def test_the_queues_benchmark_has_rows_for_a_small_and_a_large_input_of_each_loa
     )
     rows = "work, backlog of 1", "work, backlog of 100", "10 idle queues", "beside 10 idle workers"
     assert all(f"{row} |" in result.stdout for row in rows), result.output
+
+
+@pytest.mark.long
+def test_the_workers_benchmark_has_a_rate_for_both_clients_and_for_dramatiq():
+    result = CliRunner().invoke(
+        main,
+        "workers --rounds=1 --jobs=3000 --only=no-op.*",
+        env={"PYTHONDONTWRITEBYTECODE": None},
+        catch_exceptions=False,
+    )
+    assert "| threads | asyncio | Dramatiq |" in result.stdout, result.output
+    assert re.search(r"no-op jobs( \| [1-9][\d,]*){3} \|", result.stdout), result.output
