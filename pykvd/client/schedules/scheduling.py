@@ -79,6 +79,7 @@ class Schedule(Generic[L]):
         self._passes_first = False
         """Whether the first period had begun before any process asked for this expression."""
         self._reported_loss: Run | None = None
+        """The last attempt whose missing report this call has logged."""
         self._attempt: Attempt
         """The attempt of this process, from `begin` to `end`."""
         self._began = 0.0
@@ -241,7 +242,9 @@ class Schedule(Generic[L]):
         run = replace(self._attempt.run, seconds=round(self._engine.clock() - self._began, 3))
         if failure is None:
             if not (yield from self._through_outages(lambda: self._record_success(run))):
-                text = "the run of %s for %s is not recorded: it has lost its lock, or the store"
+                text = (
+                    "the run of %s for %s is not recorded: it lost its lock, or the store is down"
+                )
                 jobs_logger().warning(text, self._what, self._shown(run.period))
         elif isinstance(failure, Exception):
             yield from self._record_failure(run, failure)
