@@ -3,9 +3,9 @@
 import json
 import os
 import threading
-from collections import namedtuple
 from datetime import UTC, datetime
 from socket import gethostname
+from typing import NamedTuple
 from uuid import uuid4
 from zoneinfo import ZoneInfo
 
@@ -15,9 +15,14 @@ import pykvd
 from tests.harness import wait_until
 from tests.integration.pykvctl.runner import run_cli
 
-Result = namedtuple("Result", "stdout stderr status")
 CENTURY = 36_500 * 86_400
 PROCESS = f"{gethostname()} (pid {os.getpid()})"
+
+
+class Result(NamedTuple):
+    stdout: bytes
+    stderr: bytes
+    status: int
 
 
 @pytest.fixture(scope="module")
