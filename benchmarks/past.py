@@ -73,13 +73,13 @@ def _of_queue(_: Server, client: Client, keys: int) -> Jobs:
 
     queue = client.queue("jobs")
     queue.put_many(["x"] * keys)
-    client.delete("jobs/", prefix=True)
+    queue.clear()
     client.maintenance.defragment()
     yield f"{_POLLERS * _POLLS} polls of an emptied queue beside a `put_many`", poll_beside_write
     queue.put_many(["x"] * 100)
     revision = _new_revision(client) - 1
     client.maintenance.defragment()
-    first = partial(client.range, "jobs/", prefix=True, limit=1, revision=revision)
+    first = partial(client.range, "jobs", prefix=True, limit=1, revision=revision)
     yield "its first key, one revision ago", first
 
 

@@ -10,14 +10,19 @@ import re
 import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from typing import Final, NamedTuple
 from urllib.request import urlopen
 
 from pykvd.client import AsyncClient, Client
 
 VALUE: Final = b"v" * 256
+CALLS_MAX: Final = 500
+"""The most single calls that one row times."""
+BESIDE: Final = 200
+"""The jobs that are worked off beside hidden ones."""
 _MESSAGES: Final = re.compile(r"^grpc_server_msg_received_total\S* (\S+)$", re.MULTILINE)
 _ENTRIES: Final = re.compile(r"^etcd_server_proposals_committed_total (\S+)$", re.MULTILINE)
 
@@ -100,6 +105,56 @@ def blocking_backlog(meter: Meter, jobs: int) -> Rows:
             meter.begin()
             queue.work(handle, stop=stop)
             rows[f"blocking work, backlog of {jobs}"] = with_rate(meter.end(), jobs)
+    return rows
+
+
+def single_calls(meter: Meter, jobs: int) -> Rows:
+    """One thread adds and removes jobs in each way, beside a backlog of that many."""
+    rows = {}
+    calls = min(jobs, CALLS_MAX)
+
+    def measure(row: str, count: int, work: Callable[[], object]) -> None:
+        meter.begin()
+        work()
+        rows[f"{row}, backlog of {jobs}"] = with_rate(meter.end(), count)
+
+    with Client(meter.endpoint) as client:
+        queue = client.queue("queues/calls")
+        queue.put(VALUE)
+        measure("job of put_many", jobs, lambda: queue.put_many([VALUE] * jobs))
+        measure("put", calls, lambda: [queue.put(VALUE) for _ in range(calls)])
+        measure("get", calls, lambda: [queue.get() for _ in range(calls)])
+        if hasattr(queue, "result"):  # names, results and adoption came with 0.16.0
+            work = partial(queue.work, lambda _: None, concurrency=100, burst=True)
+            measure("100 slots with results", jobs, partial(work, result_ttl=60))
+            names = [str(number) for number in range(calls)]
+            measure("put with a name", calls, lambda: [queue.put(VALUE, name=n) for n in names])
+            measure("100 slots with names", calls, work)
+            client.put_many({f"queues/calls/{number:034}": VALUE for number in range(jobs)})
+            measure("100 slots with items of 0.15.0", jobs, work)
+    return rows
+
+
+def beside_hidden(meter: Meter, hidden: int) -> Rows:
+    """One thread works beside that many delayed jobs, and then beside as many dead letters."""
+    rows = {}
+    with Client(meter.endpoint, timeout=600) as client:
+        for state in ("delayed", "failed"):
+            queue = client.queue(f"queues/{state}")
+            if state == "delayed":
+                queue.put_many([VALUE] * hidden, delay=86_400)
+            else:
+                folder = "queues/failed#/failed/00000/"
+                client.put_many({f"{folder}{number:034}": VALUE for number in range(hidden)})
+            for call in ("claim", "work") if hasattr(queue, "result") else ("claim",):
+                queue.put_many([VALUE] * BESIDE)
+                meter.begin()
+                if call == "work":
+                    queue.work(lambda _: None, burst=True)
+                for _ in range(BESIDE if call == "claim" else 0):
+                    with queue.claim():
+                        pass
+                rows[f"{call} beside {hidden} {state} jobs"] = with_rate(meter.end(), BESIDE)
     return rows
 
 
@@ -187,6 +242,8 @@ def main(load: str, port: str, pid: str, size: str, seconds: str) -> Rows:
     meter = Meter(int(port), int(pid))
     if load == "backlog":
         return blocking_backlog(meter, int(size)) | asyncio.run(asyncio_backlog(meter, int(size)))
+    if load in {"calls", "hidden"}:
+        return (single_calls if load == "calls" else beside_hidden)(meter, int(size))
     idle = idle_queues if load == "idle queues" else idle_workers
     return asyncio.run(idle(meter, int(size), float(seconds)))
 

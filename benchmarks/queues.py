@@ -15,7 +15,7 @@ from benchmarks.servers import lone_server, python_of
 
 _SCRIPT = Path(__file__).with_name("queue_loads.py")
 #: For each load, how many times as large its second input is.
-_GROWTH = {"backlog": 100, "idle queues": 10, "idle workers": 10}
+_GROWTH = {"backlog": 100, "calls": 1000, "hidden": 1000, "idle queues": 10, "idle workers": 10}
 
 
 @click.command("queues", Measurement, help=__doc__)
@@ -27,7 +27,13 @@ _GROWTH = {"backlog": 100, "idle queues": 10, "idle workers": 10}
 def command(
     name: str, rows: list[str], *, jobs: int, queues: int, workers: int, seconds: float
 ) -> Readings:
-    sizes = {"backlog": jobs, "idle queues": queues, "idle workers": workers}
+    sizes = {
+        "backlog": jobs,
+        "calls": jobs,
+        "hidden": jobs,
+        "idle queues": queues,
+        "idle workers": workers,
+    }
     python = python_of("pykvd" if name == "etcd" else name)
     with lone_server(name) as server:
         for load in rows:

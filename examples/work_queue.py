@@ -2,8 +2,8 @@
 
     python work_queue.py
 
-The first worker is killed in the middle of an item. The second does the others, and gets that one
-when the claim has ended. After a third death or exception the item would be set aside.
+The first worker is killed in the middle of a job. The second does the others, and gets that one
+when the claim has ended. After a third death or exception the job would be a dead letter.
 """
 
 import multiprocessing
@@ -15,17 +15,16 @@ import pykvd
 
 
 def work(name: str, dies_at: bytes | None) -> None:
-    """Take items until none is left."""
+    """Take jobs until none is left."""
     with pykvd.connect(default="file:app.pykvd") as db:
-        while db.count("queues/mails/", prefix=True):
-            # With a timeout: the last item may be set aside, or done by another worker.
-            claim = db.queue("queues/mails").claim(
-                timeout=2, ttl=5, attempts=3, retry_delay=10, on_rewrite="deliver"
-            )
-            with suppress(TimeoutError), claim as item:
-                if item == dies_at:
+        queue = db.queue("queues/mails")
+        while (counts := queue.counts()).waiting or counts.claimed or counts.delayed:
+            # With a timeout: the last job may become a dead letter, or be done by another worker.
+            claim = queue.claim(timeout=2, ttl=5, attempts=3, retry_delay=10)
+            with suppress(TimeoutError), claim as mail:
+                if mail == dies_at:
                     os.kill(os.getpid(), signal.SIGKILL)
-                print(f"{name} sent {item.decode()}", flush=True)
+                print(f"{name} sent {mail.decode()}", flush=True)
 
 
 if __name__ == "__main__":

@@ -1,28 +1,37 @@
-"""queue: count the items of a queue, list those that have failed, and put them back."""
+"""queue: show the queues of the Python client, add and cancel jobs, and retry dead letters."""
 
 import os
-from collections.abc import Sequence
+from base64 import b64encode
+from collections.abc import Iterator, Sequence
 from itertools import islice
 
+from pykvctl.commands.put import read_value
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import Group, flag
 from pykvctl.output.json import pair_to_json
 from pykvctl.output.table import draw_table
 from pykvctl.session import Session
-from pykvctl.tasks.queues import NamedQueue
+from pykvctl.tasks.queues import NamedQueue, list_queues
 from pykvctl.terminal.fancy import progress_of_keys
 from pykvctl.terminal.interrupts import interruptible
-from pykvd.client.values import DeadLetter
-from pykvd.common.flags.values import BOOL, INT, STRING
+from pykvd.client.queues import adoption, dead_letters, inspection, removal
+from pykvd.client.queues.inspection import Details, JobInfo, Summary
+from pykvd.client.queues.layout import MAX_PRIORITY
+from pykvd.client.queues.producing import Producer
+from pykvd.client.queues.queue import Queue
+from pykvd.client.values import DeadLetter, QueueCounts
+from pykvd.common.flags.values import BOOL, DURATION, INT, STRING
+from pykvd.common.gotext.durations import SECOND, format_duration
 from pykvd.common.gotext.numbers import human_bytes
-from pykvd.common.gotext.quoting import quote, unquote
+from pykvd.common.gotext.quoting import quote, unquote, visible
 from pykvd.common.terminals import is_fancy
 
-#: On a terminal, the value of a failed item is truncated to this many bytes.
+#: On a terminal, a job's value is truncated to this many bytes.
 SHOWN_BYTES = 200
-_COLUMNS = "key", "value", "error", "host", "pid"
+_SUMMARY = (*QueueCounts._fields, "oldest", "workers")
+_FAILED = "key", "value", "error", "host", "pid"
 
-queue = Group("queue", short_help="Shows the queues of the Python client, and retries failed items")
+queue = Group("queue", short_help="Shows and changes the job queues of the Python client")
 
 _namespace = flag(
     "--namespace", type=STRING, default="", help="The prefix that the program passes to namespace()"
@@ -30,72 +39,337 @@ _namespace = flag(
 
 
 @queue.command(
+    "list",
+    usage="list [options] [prefix]",
+    short_help="Lists the queues with their counts and workers",
+    help="One line per queue: its name, its waiting, claimed, delayed and failed jobs, how long\n"
+    "its oldest ready job has waited, and its workers. The command reads the names of all\n"
+    "other keys under the prefix too.",
+)
+@_namespace
+def list_(session: Session, args: list[str], namespace: str) -> None:
+    """Print a line for each queue whose name begins with a prefix."""
+    if len(args) > 1:
+        raise BadArgumentsError("queue list takes at most one prefix")
+    _check_format(session)
+    prefix = os.fsencode("".join(args))
+    found = list_queues(session, prefix, _own_namespace(session, namespace))
+    rows = [[_quoted(session, each.name), *_summary_cells(each)] for each in found]
+    if session.printer.name == "json":
+        session.printer.report((), {"queues": [*map(_summary_json, found)]})
+    elif session.printer.name == "table" or (rows and _is_terminal(session)):
+        _table(session, ("name", *_SUMMARY), rows)
+    else:
+        session.printer.report(map("\t".join, rows), None)
+    for each in found:
+        if each.foreign_key:
+            owner = Queue(session.client.engine, each.name)
+            session.warn(adoption.foreign_note(owner, each.foreign_key))
+    if not found:
+        session.warn(f"no queue has a key under {quote(prefix)}")
+
+
+@queue.command(
+    "show",
+    usage="show [options] <name>",
+    short_help="Shows a queue's workers, their jobs, and the first waiting jobs",
+    help="A worker's line has its host, process ID and slots. A job's line has its key, its name,\n"
+    "the attempts that it has used, and its value. On a terminal long values are truncated.",
+)
+@_namespace
+@flag("--limit", type=INT, default=10, help="Maximum number of waiting jobs")
+def show(session: Session, args: list[str], namespace: str, limit: int) -> None:
+    """Print a queue's summary, its workers with their jobs, and the first waiting jobs."""
+    _check_limit(limit)
+    named = _open(session, args, namespace)
+    details = named.run(inspection.describe(named.queue, limit))
+    if session.printer.name == "json":
+        session.printer.report((), _details_json(named, details))
+    else:
+        for line in _details_lines(session, named, details):
+            session.streams.line(line)
+    named.note(details.summary)
+
+
+def _summary_cells(summary: Summary) -> list[str]:
+    age = summary.oldest_ready_s
+    oldest = "-" if age is None else format_duration(round(age) * SECOND)
+    return [*map(str, summary.counts), oldest, str(summary.workers)]
+
+
+def _summary_json(summary: Summary) -> dict[str, object]:
+    return {
+        "name": _text(summary.name),
+        **summary.counts._asdict(),
+        "oldest_ready_seconds": summary.oldest_ready_s,
+        "workers": summary.workers,
+    }
+
+
+def _details_lines(session: Session, named: NamedQueue, details: Details) -> Iterator[str]:
+    def job_line(job: JobInfo) -> str:
+        name = _quoted(session, job.name) if job.name else "-"
+        key = _quoted(session, named.namespace + job.key)
+        return f"  {key}\t{name}\t{job.attempts}\t{_shown_value(session, job.value)}"
+
+    yield from map("\t".join, zip(_SUMMARY, _summary_cells(details.summary), strict=True))
+    for worker in details.workers:
+        host = quote(worker.host.encode(errors="backslashreplace"))
+        busy = f"{len(worker.jobs)} of {worker.slots} slots"
+        yield f"\nworker on {host}, process {worker.pid}: {busy}"
+        yield from map(job_line, worker.jobs)
+    if details.waiting:
+        yield f"\nwaiting: the first {len(details.waiting)} of {details.summary.counts.waiting}"
+        yield from map(job_line, details.waiting)
+
+
+def _details_json(named: NamedQueue, details: Details) -> dict[str, object]:
+    def job_json(job: JobInfo) -> dict[str, object]:
+        return {
+            "key": b64encode(named.namespace + job.key).decode(),
+            "name": job.name and _text(job.name),
+            "attempts": job.attempts,
+            "value": b64encode(job.value).decode(),
+        }
+
+    workers = [{**vars(each), "jobs": [*map(job_json, each.jobs)]} for each in details.workers]
+    first = [*map(job_json, details.waiting)]
+    return {**_summary_json(details.summary), "workers": workers, "first_waiting": first}
+
+
+@queue.command(
     "status",
     usage="status [options] <name>",
-    short_help="Counts the waiting, claimed, delayed and failed items of a queue",
+    short_help="Counts the waiting, claimed, delayed and failed jobs of a queue",
     help="The name is that of queue() or priority_queue().",
 )
 @_namespace
 def status(session: Session, args: list[str], namespace: str) -> None:
-    """Print the numbers of a queue's waiting, claimed, delayed and failed items."""
+    """Print the numbers of a queue's waiting, claimed, delayed and failed jobs."""
     named = _open(session, args, namespace)
-    counts = named.counts()
+    summary = named.summary()
     if session.printer.name == "table":
-        _table(session, counts._fields, [list(map(str, counts))])
+        _table(session, QueueCounts._fields, [list(map(str, summary.counts))])
     else:
-        states = counts._asdict()
+        states = summary.counts._asdict()
         session.printer.report((f"{state}\t{count}" for state, count in states.items()), states)
-    named.warn_of_wrong_name()
+    named.note(summary)
+
+
+@queue.command(
+    "put",
+    usage="put [options] <name> [value]",
+    short_help="Adds a job to a queue",
+    help='Prints the key of the job, which "queue cancel" takes. Without a value, the command\n'
+    "reads it from standard input.",
+)
+@_namespace
+@flag("--delay", type=DURATION, default=0, help="Time until workers get the job")
+@flag("--name", type=STRING, default="", help="Replace the job with this name, if there is one")
+@flag("--priority", type=INT, default=0, help="In a priority queue: from 0 (first) to 65535")
+def put(
+    session: Session, args: list[str], namespace: str, delay: int, name: str, priority: int
+) -> None:
+    """Add a job to a queue, and print its key."""
+    if len(args) not in {1, 2}:
+        raise BadArgumentsError("queue put needs the name of a queue, and a value")
+    if not 0 <= priority <= MAX_PRIORITY:
+        raise BadArgumentsError(f"--priority must be from 0 to {MAX_PRIORITY}")
+    value = os.fsencode(args[1]) if args[1:] else read_value(session)
+    if not (value or args[1:]):
+        raise BadArgumentsError("queue put needs a value, as an argument or on standard input")
+    named = _open(session, args[:1], namespace)
+    try:
+        producer = Producer(named.queue, priority, delay / SECOND)
+    except ValueError as error:
+        raise BadArgumentsError(f"--{error}") from None
+    key = named.namespace + named.run(producer.put(value, os.fsencode(name) or None))
+    _report(session, _quoted(session, key), {"key": b64encode(key).decode()})
+
+
+@queue.command(
+    "cancel",
+    usage="cancel [options] <name> <key>",
+    short_help="Removes a job from a queue",
+    help='Takes a key from "queue put" or "queue show", and removes the job in any state. A\n'
+    "worker that has the job goes on with it.",
+)
+@_namespace
+def cancel(session: Session, args: list[str], namespace: str) -> None:
+    """Remove a job, and print whether it was still waiting."""
+    if len(args) != 2:
+        raise BadArgumentsError("queue cancel needs the name of a queue, and the key of a job")
+    key = _key(args[1])
+    named = _open(session, args[:1], namespace)
+    was_waiting = named.run(removal.cancel(named.queue, named.own_key(key)))
+    line = "cancelled 1 waiting job" if was_waiting else "cancelled 0 waiting jobs"
+    _report(session, line, {"cancelled": int(was_waiting)})
+    if not was_waiting:
+        session.warn("the job is not in the queue now; it was running, had failed, or was gone")
 
 
 @queue.command(
     "failed",
     usage="failed [options] <name>",
-    short_help="Lists the dead letters: items that failed their last attempt",
-    help='One line per item: its key and its value, in quotes. Pass the key to "queue retry", or\n'
-    'without the quotes to "del", which drops the item. On a terminal long values are\n'
-    'truncated; "get" prints them in full. An item that failed in work() also has its\n'
-    "error, and its worker's host and process ID.",
+    short_help="Lists the dead letters: jobs that failed their last attempt",
+    help='One line per job: its key and its value, in quotes. Pass the key to "queue retry", or\n'
+    'without the quotes to "del", which drops the job. A job that failed in work() also has\n'
+    "its error, its worker's host and process ID, and its traceback. On a terminal long\n"
+    "values are truncated, and the traceback has lines of its own.",
 )
 @_namespace
-@flag("--limit", type=INT, default=0, help="Maximum number of items (0: all)")
+@flag("--limit", type=INT, default=0, help="Maximum number of jobs (0: all)")
 def failed(session: Session, args: list[str], namespace: str, limit: int) -> None:
-    """Print the keys, values and errors of a queue's failed items."""
+    """Print the keys, values, errors and tracebacks of a queue's dead letters."""
+    _check_limit(limit)
+    named = _open(session, args, namespace)
+    summary = named.summary()
+    count = summary.counts.failed
+    letters = islice(named.dead_letters(), limit or None)
+    if session.printer.name == "json":
+        items = [_letter_json(named, each) for each in letters]
+        session.printer.report((), {"items": items, "count": count, "more": 0 < limit < count})
+    elif session.printer.name == "table":
+        rows = [_letter_cells(session, named, each) for each in letters]
+        columns = _FAILED[: max(map(len, rows), default=2)]
+        _table(session, columns, [row + [""] * (len(columns) - len(row)) for row in rows])
+    else:
+        session.printer.report((_letter_text(session, named, each) for each in letters), None)
+    if 0 < limit < count and session.printer.name != "json":
+        session.warn(f"--limit shows only {limit} of {count} failed items")
+    named.note(summary)
+
+
+def _letter_cells(session: Session, named: NamedQueue, letter: DeadLetter) -> list[str]:
+    """Return the cells of `_FAILED` that a dead letter has."""
+    # Print each key with its namespace, because `del` takes whole keys.
+    row = [_quoted(session, named.namespace + letter.key), _shown_value(session, letter.value)]
+    texts = [text for text in (letter.error, letter.host) if text is not None]
+    row += [quote(text.encode(errors="backslashreplace")) for text in texts]
+    return row if letter.pid is None else [*row, str(letter.pid)]
+
+
+def _letter_text(session: Session, named: NamedQueue, letter: DeadLetter) -> str:
+    line = "\t".join(_letter_cells(session, named, letter))
+    if letter.traceback is None:
+        return line
+    if _is_terminal(session):
+        return "\n    ".join([line, *map(visible, letter.traceback.splitlines())])
+    return f"{line}\t{quote(letter.traceback.encode(errors='backslashreplace'))}"
+
+
+def _letter_json(named: NamedQueue, letter: DeadLetter) -> dict[str, object]:
+    pair = pair_to_json(letter._replace(key=named.namespace + letter.key), keys_only=False)
+    assert isinstance(pair, dict)
+    report = {**vars(letter), "name": letter.name and _text(letter.name)}
+    return {**pair, **{field: value for field, value in report.items() if value is not None}}
+
+
+@queue.command(
+    "retry",
+    usage="retry [options] <name> (<key> | --all)",
+    short_help="Requeues dead letters",
+    help='Takes a key from "queue failed". The job keeps its name and priority, resets its\n'
+    "attempts, and gets a new key at the back of the queue. A dead letter whose name has a\n"
+    "newer job stays. --all skips jobs that fail while it runs; rerun it if it is interrupted.",
+)
+@_namespace
+@flag("--all", type=BOOL, default=False, help="Requeue all dead letters")
+# The parameter `all` shadows a builtin because it is named after the flag --all.
+def retry(session: Session, args: list[str], namespace: str, all: bool) -> None:  # noqa: A002
+    """Requeue one or all dead letters of a queue, and print their number."""
+    if len(args) != (1 if all else 2):
+        raise BadArgumentsError("queue retry needs the name of a queue, and either a key or --all")
+    if all:
+        _retry_all(session, _open(session, args, namespace))
+        return
+    key = _key(args[1])
+    named = _open(session, args[:1], namespace)
+    if not named.run(dead_letters.retry(named.queue, named.own_key(key))):
+        raise CommandError(
+            f"the queue {quote(args[0])} has no failed item {quote(key)}, "
+            "or a newer job has its name",
+            hint='"pykvctl queue failed" lists the keys',
+        )
+    _report_retried(session, 1)
+
+
+def _retry_all(session: Session, named: NamedQueue) -> None:
+    summary = named.summary()
+    retried = kept = 0
+    try:
+        with interruptible(), progress_of_keys(session, "putting back", unit="items") as progress:
+            for letter in named.dead_letters():
+                if named.run(dead_letters.retry(named.queue, letter.key)):
+                    retried += 1
+                elif letter.name:
+                    kept += 1
+                progress(retried, summary.counts.failed)
+    except KeyboardInterrupt:
+        _report_retried(session, retried)
+        session.warn("interrupted, perhaps after one more item; run the command again for the rest")
+        raise
+    except Exception:
+        if retried:
+            _report_retried(session, retried)
+        raise
+    _report_retried(session, retried)
+    if kept:
+        session.warn(f"dead letters that stay, because newer jobs have their names: {kept}")
+    named.note(summary)
+
+
+def _report_retried(session: Session, count: int) -> None:
+    _report(session, f"put back {count} {'item' if count == 1 else 'items'}", {"retried": count})
+
+
+def _report(session: Session, line: str, value: object) -> None:
+    if session.printer.name == "json":
+        session.printer.report((), value)
+    else:
+        session.streams.line(line)
+
+
+def _open(session: Session, args: list[str], namespace: str) -> NamedQueue:
+    if len(args) != 1 or not args[0]:
+        raise BadArgumentsError("queue command needs the name of one queue")
+    _check_format(session)
+    return NamedQueue(session, os.fsencode(args[0]), _own_namespace(session, namespace))
+
+
+def _own_namespace(session: Session, given: str) -> bytes:
+    """The prefix that --namespace adds to the client, which is in the URL's namespace already."""
+    namespace = os.fsencode(given)
+    if namespace and session.namespace and namespace != session.namespace:
+        raise BadArgumentsError("--namespace differs from the namespace of the URL")
+    return b"" if session.namespace else namespace
+
+
+def _check_format(session: Session) -> None:
+    if session.printer.name not in {"simple", "table", "json"}:
+        session.printer.unsupported()
+
+
+def _check_limit(limit: int) -> None:
     if limit < 0:
         raise BadArgumentsError("--limit must not be negative")
-    named = _open(session, args, namespace)
-    items = islice(named.failed(), limit or None)
-    rows = (_row(session, named, item) for item in items)
-    if session.printer.name == "json":
-        pairs = [_json(named, item) for item in items]
-        count = named.failed_count
-        session.printer.report((), {"items": pairs, "count": count, "more": 0 < limit < count})
-    elif session.printer.name == "table":
-        found = list(rows)
-        columns = _COLUMNS[: max(map(len, found), default=2)]
-        _table(session, columns, [row + [""] * (len(columns) - len(row)) for row in found])
-    else:
-        session.printer.report(map("\t".join, rows), None)
-    if 0 < limit < named.failed_count and session.printer.name != "json":
-        session.warn(f"--limit shows only {limit} of {named.failed_count} failed items")
-    if not named.failed_count:
-        named.warn_of_wrong_name()
 
 
-def _row(session: Session, named: NamedQueue, item: DeadLetter) -> list[str]:
-    """Return the cells of `_COLUMNS` that a failed item has."""
-    # Print each key with its namespace, because `get` and `del` take whole keys.
-    row = [_quoted(session, named.namespace + item.key), _shown_value(session, item.value)]
-    texts = [text for text in (item.error, item.host) if text is not None]
-    row += [quote(text.encode(errors="backslashreplace")) for text in texts]
-    return row if item.pid is None else [*row, str(item.pid)]
+def _key(word: str) -> bytes:
+    """Parse a key argument, either literal or in the quoted form that these commands print."""
+    key = os.fsencode(word)
+    try:
+        return unquote(key[1:-1]) if key.startswith(b'"') and key.endswith(b'"') else key
+    except ValueError:
+        raise BadArgumentsError("the key in quotes has an invalid escape") from None
 
 
-def _json(named: NamedQueue, item: DeadLetter) -> dict[str, object]:
-    pair = pair_to_json(item._replace(key=named.namespace + item.key), keys_only=False)
-    assert isinstance(pair, dict)
-    record = {"error": item.error, "host": item.host, "pid": item.pid}
-    return {**pair, **{name: value for name, value in record.items() if value is not None}}
+def _text(name: bytes) -> str:
+    return name.decode(errors="backslashreplace")
+
+
+def _is_terminal(session: Session) -> bool:
+    return is_fancy(session.streams.stdout, session.environ)
 
 
 def _quoted(session: Session, data: bytes) -> str:
@@ -105,84 +379,9 @@ def _quoted(session: Session, data: bytes) -> str:
 
 
 def _shown_value(session: Session, value: bytes) -> str:
-    if len(value) > SHOWN_BYTES and is_fancy(session.streams.stdout, session.environ):
+    if len(value) > SHOWN_BYTES and _is_terminal(session):
         return f"{_quoted(session, value[:SHOWN_BYTES])}... ({human_bytes(len(value))})"
     return _quoted(session, value)
-
-
-@queue.command(
-    "retry",
-    usage="retry [options] <name> (<key> | --all)",
-    short_help="Requeues failed items",
-    help='Takes a key from "queue failed". The item keeps its priority, resets its attempts, and\n'
-    "gets a new key at the back of the queue. --all skips items that fail while it runs;\n"
-    "rerun it if it is interrupted.",
-)
-@_namespace
-@flag("--all", type=BOOL, default=False, help="Requeue all failed items")
-# The parameter `all` shadows a builtin because it is named after the flag --all.
-def retry(session: Session, args: list[str], namespace: str, all: bool) -> None:  # noqa: A002
-    """Requeue one or all failed items of a queue, and print their number."""
-    if len(args) != (1 if all else 2):
-        raise BadArgumentsError("queue retry needs the name of a queue, and either a key or --all")
-    if all:
-        _retry_all(session, _open(session, args, namespace))
-        return
-    key = _key(args[1])
-    named = _open(session, args[:1], namespace)
-    if not named.retry_key(key):
-        named.warn_of_wrong_name()
-        raise CommandError(
-            f"the queue {quote(args[0])} has no failed item {quote(key)}",
-            hint='"pykvctl queue failed" lists the keys',
-        )
-    _report_retried(session, named, 1)
-
-
-def _retry_all(session: Session, named: NamedQueue) -> None:
-    retried = 0
-    try:
-        with interruptible(), progress_of_keys(session, "putting back", unit="items") as progress:
-            for item in named.failed():
-                if named.retry(item):
-                    retried += 1
-                progress(retried, named.failed_count)
-    except KeyboardInterrupt:
-        _report_retried(session, named, retried)
-        session.warn("interrupted, perhaps after one more item; run the command again for the rest")
-        raise
-    except Exception:
-        if retried:
-            _report_retried(session, named, retried)
-        raise
-    _report_retried(session, named, retried)
-    if not named.failed_count:
-        named.warn_of_wrong_name()
-
-
-def _report_retried(session: Session, named: NamedQueue, count: int) -> None:
-    if session.printer.name == "json":
-        session.printer.report((), {"retried": count})
-    else:
-        session.streams.line(f"put back {count} {'item' if count == 1 else 'items'}")
-    named.warn_of_lost_names()
-
-
-def _open(session: Session, args: list[str], namespace: str) -> NamedQueue:
-    if len(args) != 1 or not args[0]:
-        raise BadArgumentsError("queue command needs the name of one queue")
-    if session.printer.name not in {"simple", "table", "json"}:
-        session.printer.unsupported()
-    return NamedQueue(session, os.fsencode(args[0]), os.fsencode(namespace))
-
-
-def _key(word: str) -> bytes:
-    """Parse a key argument, either literal or in the quoted form that `queue failed` prints."""
-    key = os.fsencode(word)
-    try:
-        return unquote(key[1:-1]) if key.startswith(b'"') and key.endswith(b'"') else key
-    except ValueError:
-        raise BadArgumentsError("the key in quotes has an invalid escape") from None
 
 
 def _table(session: Session, columns: Sequence[str], rows: list[list[str]]) -> None:

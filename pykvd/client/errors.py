@@ -1,6 +1,6 @@
 """An exception class for every error of a call, so that programs need not compare texts.
 
-All but `InvalidSettings` are `EtcdError`. The class follows from the text, or else from the gRPC
+The errors of servers are `EtcdError`. The class follows from the text, or else from the gRPC
 code. Wrong arguments are TypeError and ValueError, raised before anything is sent.
 """
 # Errors of the API are named as the API names them, without a suffix.
@@ -16,7 +16,8 @@ from pykvd.common.status import HOLDER_IN_QUEUE, NOT_A_NUMBER, OVERFLOW, Code
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from pykvd.client.values import Deletion
+    from pykvd.client.values import DeadLetter, Deletion
+    from pykvd.common.clocks import Duration
 
 
 class EtcdError(Exception):
@@ -158,7 +159,7 @@ class SemaphoreMismatch(FailedPrecondition):
 
 
 class NameConflict(FailedPrecondition):
-    """A queue has found a key of a lock or similar recipe, or a double barrier a data key."""
+    """A double barrier has found a data key under its name."""
 
     text = HOLDER_IN_QUEUE
 
@@ -210,6 +211,35 @@ class NothingToUndo(NotFound):
 
 class QueueEmpty(TimeoutError):
     """No item came for this worker, although servers responded. This is no EtcdError."""
+
+
+class JobFailed(Exception):
+    """The job whose `result` was asked for has become a dead letter. This is no EtcdError."""
+
+    def __init__(self, message: str, dead_letter: DeadLetter | None = None) -> None:
+        super().__init__(message)
+        self.dead_letter = dead_letter
+        """The dead letter, with the job's error and traceback."""
+
+
+class JobNotFound(LookupError):
+    """A key has neither a job nor a `result`. This is no EtcdError."""
+
+
+class Retry(Exception):
+    """A handler raises this to fail its attempt, and have the next one `after` so many seconds.
+
+    Without `after`, the `retry_delay` applies. After the last attempt the job is a dead letter.
+    """
+
+    def __init__(self, after: Duration | None = None) -> None:
+        super().__init__(*(() if after is None else (after,)))
+        self.after = after
+        """The delay before the next attempt."""
+
+
+class GiveUp(Exception):
+    """A handler raises `GiveUp(reason)` to make its job a dead letter at once."""
 
 
 class TooManyClients(EtcdError):

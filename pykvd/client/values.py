@@ -47,13 +47,17 @@ class KeyValue(NamedTuple):
 
 
 class DeadLetter(KeyValue):
-    """An item of a queue that has used up its attempts.
+    """A job that has used up its attempts; `value` is its payload.
 
-    Only `work` records why; for other dead letters the three attributes are None.
+    `work` records why and where it has failed, and `claim` does so only for `GiveUp`.
     """
 
+    name: bytes | None = None
+    """The name that the job was put with."""
     error: str | None = None
     """The class and text of the last attempt's exception."""
+    traceback: str | None = None
+    """That exception's traceback, with its causes; at most 8000 characters."""
     host: str | None = None
     """The host of the worker that made the last attempt; None if that worker died."""
     pid: int | None = None
@@ -324,7 +328,7 @@ class UndoResult(_UndoTuple):
     earlier: KeyValue | None = None
     """If only the expiry of a key was undone: the key before its value last changed, if known."""
     freed_early: Sequence[bytes] = ()
-    """Items of queues that were delayed, and have come back without their delay."""
+    """Delayed jobs of 0.15.0 or earlier that have come back without their delay."""
     other_deletions: Sequence[Deletion] = ()
     """Further deletions that the search under a prefix met, whose keys are still missing."""
 
@@ -358,7 +362,7 @@ class RevertResult:
     expiring: list[bytes]
     """Those of the leased keys that were permanent at `revision`."""
     freed_early: list[bytes]
-    """Items of queues that were delayed, and have come back without their delay."""
+    """Delayed jobs of 0.15.0 or earlier that have come back without their delay."""
 
 
 class LeaseInfo(NamedTuple):
@@ -488,12 +492,12 @@ class Quota(NamedTuple):
 
 
 class QueueCounts(NamedTuple):
-    """How many items of a queue are in each state."""
+    """How many jobs of a queue are in each state."""
 
     waiting: int
     """Free for the next worker."""
     claimed: int
-    """In the block of a `claim`."""
+    """With a worker: in a handler of `work`, or in the block of a `claim`."""
     delayed: int
     """Hidden by `delay` or `retry_delay`."""
     failed: int

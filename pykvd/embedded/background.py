@@ -212,7 +212,7 @@ class BackgroundServer:
 
         """
         from pykvd.client.inputs import arguments  # noqa: PLC0415 - servers run without it
-        from pykvd.embedded.advancing import advance_leases  # noqa: PLC0415
+        from pykvd.embedded.advancing import advance_jobs, advance_leases  # noqa: PLC0415
 
         self._check_process()
         passed = arguments.seconds("seconds", seconds, arguments.MAX_TTL)
@@ -220,8 +220,12 @@ class BackgroundServer:
         node = self._server._node
         if services is None or node is None:
             raise RuntimeError("the server is not running")
-        advancing = advance_leases(node.applier.lessor, node.leader.leases, passed)
-        work = asyncio.run_coroutine_threadsafe(advancing, services.loop)
+
+        async def advancing() -> None:
+            await advance_leases(node.applier.lessor, node.leader.leases, passed)
+            await advance_jobs(node.applier.store, node.writes.proposals, passed)
+
+        work = asyncio.run_coroutine_threadsafe(advancing(), services.loop)
         try:
             work.result(ADVANCE_TIMEOUT)
         except TimeoutError:

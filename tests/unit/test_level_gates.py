@@ -19,7 +19,7 @@ import pytest
 import pykvd
 from pykvctl.commands import top
 from pykvctl.errors import CommandError
-from pykvd.client.recipes.items import Items
+from pykvd.client.queues import taking
 from pykvd.cluster.archiver.archiver import NEEDS_LEVEL
 from pykvd.cluster.maintenance.table_checksums import TableChecksums, TableComparison
 from pykvd.cluster.node import feature_level, publisher
@@ -284,18 +284,16 @@ async def a_pick_with_a_deletion(level):
         return await refusal_of(member, lambda: member.write("", "Writes.Txn", both, **fields))
 
 
-@gate("Items.member_decides", outcomes={5: 0, 6: 1})
-def the_picks_of_a_worker_that_has_seen_a_nested_queue(level):
-    with patch.object(Items, "pick", autospec=True, side_effect=Items.pick) as pick:
+@gate("Queue.has_member_support", outcomes={6: 0, 7: 1})
+def the_takes_of_a_get(level):
+    with patch.object(taking, "Take", side_effect=taking.Take) as take:
 
         @running(at_level(level))
         async def _(client):
-            await client.queue("q/dead").put("")
             await client.queue("q").put("")
-            with pytest.warns(RuntimeWarning, match="skips"):
-                await client.queue("q").get()
+            await client.queue("q").get()
 
-    return pick.call_count
+    return take.call_count
 
 
 @gate("Membership.refusal", outcomes={4: [1, 1, 1], 5: [0, 2, 3]})

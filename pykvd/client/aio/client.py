@@ -785,7 +785,7 @@ class AsyncClient:
     def _session(self, ttl: Duration, lease: Lease | None = None) -> Session[Lease]:
         return Session(self._engine, ttl, lease, self._lease)
 
-    # The recipes below (locks, elections, barriers, queues) are compatible with etcd's Go client.
+    # The recipes below (locks, elections, barriers) are compatible with etcd's Go client.
 
     def lock(
         self,
@@ -1020,13 +1020,17 @@ class AsyncClient:
         session = self._session(ttl, lease)
         return recipes.DoubleBarrier(self._runner, name, count, session, thread_local)
 
-    def queue(self, name: Data) -> queues.Queue:
-        """A queue, first in first out."""
-        return queues.Queue(self._runner, name, self._session)
+    def queue(self, name: Data, *, inbox: bool = False) -> queues.Queue:
+        """A job queue, first in first out; its keys are under `name#/`.
 
-    def priority_queue(self, name: Data) -> queues.PriorityQueue:
-        """A queue by priority."""
-        return queues.PriorityQueue(self._runner, name, self._session)
+        With `inbox`, each plain key under `name/` becomes a job with that name. This is for
+        producers in other languages.
+        """
+        return queues.Queue(self._runner, self._engine, name, self._session, inbox=inbox)
+
+    def priority_queue(self, name: Data, *, inbox: bool = False) -> queues.PriorityQueue:
+        """A job queue by priority; for `inbox` see `queue`."""
+        return queues.PriorityQueue(self._runner, self._engine, name, self._session, inbox=inbox)
 
     async def stm(
         self,

@@ -1,4 +1,4 @@
-"""The loops of `work` and `schedule` for asyncio; `recipes.turns` explains them."""
+"""The loop of `schedule` for asyncio; `recipes.turns` explains it."""
 
 from __future__ import annotations
 
@@ -16,37 +16,11 @@ if TYPE_CHECKING:
 
     from pykvd.client.aio.lease import Lease
     from pykvd.client.aio.runner import Runner
-    from pykvd.client.recipes.claim import Claim
     from pykvd.client.recipes.turns import Turn
-    from pykvd.client.recipes.working import Worker
     from pykvd.client.schedules.scheduling import Schedule
     from pykvd.client.txn import Condition
 
 U = TypeVar("U", bound="Turn")
-
-
-async def work(
-    runner: Runner,
-    worker: Worker[Lease],
-    handler: Callable[[Claim[Lease], bytes], Awaitable[object]],
-) -> None:
-    """Call `handler` with one claim and its item's value after the other."""
-    use = Acquisition(runner, worker)
-    try:
-        while worker.acquired or worker.pace.goes_on():
-            if not worker.acquired:
-                await use.run(worker.begin())
-                continue
-            turn = worker.turn
-            call = partial(handler, turn.claim, turn.value)
-            turn.start(call)
-            if worker.timeout is not None:
-                runner.spawn(turn.watch_time(), turn.handler_ended.set)
-            await _take_turn(use, call, worker.timeout)
-            del turn, call  # an idle worker must not keep the last value in memory
-    finally:
-        if use.active:
-            await use.abandon()
 
 
 async def schedule(
@@ -59,18 +33,16 @@ async def schedule(
         use = Acquisition(runner, runs)
         try:
             if period := await use.run(runs.begin()):
-                await _take_turn(use, partial(function, period, runs.held()), None)
+                await _take_turn(use, partial(function, period, runs.held()))
         finally:
             if use.active:
                 await use.abandon()
 
 
-async def _take_turn(
-    use: Acquisition[U], function: Callable[[], Awaitable[object]], limit: float | None
-) -> None:
+async def _take_turn(use: Acquisition[U], function: Callable[[], Awaitable[object]]) -> None:
     """Call the program's function, and end the turn with its outcome."""
     try:
-        await functions.call(function, limit)
+        await functions.call(function)
     except GeneratorExit:
         raise
     except BaseException as failure:

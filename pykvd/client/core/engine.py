@@ -22,7 +22,6 @@ from pykvd.client.core.login import Login, as_metadata
 from pykvd.client.core.recent import Recent
 from pykvd.client.core.steps import Detach, Open, Pause, Receive, mapped
 from pykvd.client.inputs import arguments
-from pykvd.client.inputs.requests import puts_of
 from pykvd.client.runtime.forking import PerProcess
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.threads import in_greenlet
@@ -116,8 +115,6 @@ class Engine(PerProcess):
         self._logging_in: set[str | None] = set()
         """The `issuer` of each login that is under way."""
         self._writers = identity.WriteIdentities()
-        self.claimed: dict[bytes, Callable[[], None]] = {}
-        """For each claimed queue item, a check that raises if the caller must not put it."""
 
     @property
     def writers(self) -> identity.WriteIdentities:
@@ -193,11 +190,6 @@ class Engine(PerProcess):
         identified = writes and self._identifies() and method is not methods.GRANT
         attempts = Attempts(self, deadline, method, request, data, only=endpoint, on_doubt=in_doubt)
         attempts.identified = identified
-        # Only the recipes send GUARDED_TXN, as for `claim.progress`.
-        if writes and self.claimed and method is not methods.GUARDED_TXN:
-            for put in puts_of(request):
-                if check := self.claimed.get(put.key):
-                    check()
         return self._call(attempts, extension)
 
     def _call(self, attempts: Attempts, extension: identity.Extension | None) -> Plan[Any]:

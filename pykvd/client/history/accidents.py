@@ -3,9 +3,10 @@
 The history does not say who deleted a key, or with which call. So the choice goes by what was
 deleted:
 
-- A recipe or an expiry removes one thing in a revision: an item of a queue, an empty key such as
+- What a queue's workers delete is never chosen.
+- A recipe or an expiry removes one thing in a revision: a job of a queue, an empty key such as
   a barrier's, or the keys of one lease. Such a deletion is *everyday work*.
-- If an item, an empty key or a key that is named after its lease was the last below the prefix, a
+- If a job, an empty key or a key that is named after its lease was the last below the prefix, a
   `del --prefix` would look the same. Such a deletion is *doubtful*, unless a claim or a
   candidate's signature key was deleted with it.
 - Of the other deletions, the last one that left the prefix empty is chosen, unless there is a
@@ -24,7 +25,10 @@ from pykvd.client.services.recipe_keys import (
     is_bookkeeping,
     is_held,
     may_be_held,
+    one_for_each_job,
     queue_of,
+    queue_place,
+    without_queue_work,
 )
 
 if TYPE_CHECKING:
@@ -108,7 +112,7 @@ class Deletions:
         # Take each deleted key's last version from the event. If a compaction has just removed that
         # version, the event has no `previous`, so fall back to its bare key.
         if pairs := [event.previous or event.kv for event in events if event.deleted]:
-            self._deleted(pairs)
+            self._deleted(pairs, [event.key for event in events if not event.deleted])
 
     def _follow_lease(self, event: Event) -> None:
         self.expired.pop(event.key, None)
@@ -132,8 +136,9 @@ class Deletions:
         if _is_data(pair):
             self._series += 1
 
-    def _deleted(self, all_pairs: list[KeyValue]) -> None:
-        pairs = [pair for pair in all_pairs if not (is_held(pair) or is_bookkeeping(pair.key))]
+    def _deleted(self, all_pairs: list[KeyValue], written: list[bytes]) -> None:
+        pairs = one_for_each_job(without_queue_work(all_pairs, written))
+        pairs = [pair for pair in pairs if not (is_held(pair) or is_bookkeeping(pair.key))]
         if not pairs:
             return
         if plain := [pair for pair in pairs if not may_be_held(pair)]:
@@ -241,4 +246,5 @@ def _covering(deletions: list[UndoCandidate]) -> Counter[int]:
 def _is_data(pair: KeyValue) -> bool:
     """Whether a key is ordinary data: it has no lease, and belongs to no queue or barrier."""
     is_barrier = pair.version == 1 and not pair.value
-    return not (pair.lease or is_barrier or is_bookkeeping(pair.key) or queue_of(pair.key))
+    is_queues = queue_place(pair.key) or is_bookkeeping(pair.key) or queue_of(pair.key)
+    return not (pair.lease or is_barrier or is_queues)

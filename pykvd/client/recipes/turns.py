@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
-from pykvd.client import errors
 from pykvd.client.core.steps import Await, Pause, Receive
+from pykvd.client.recipes.waiting import is_transient
 from pykvd.client.runtime.log import jobs_logger
 
 if TYPE_CHECKING:
@@ -26,15 +26,6 @@ STOP_POLL: Final = 0.25
 """Seconds between two looks at `stop` during a sleep."""
 BACKOFF_MAX: Final = 4.0
 """The most seconds between two tries to reach the store."""
-_TRANSIENT: Final = (
-    errors.Unavailable,
-    errors.NoSpace,
-    errors.TooManyRequests,
-    errors.Cancelled,
-    errors.Compacted,
-    errors.LeaseLost,
-    errors.LeaseNotFound,
-)
 
 
 class Turn(Protocol):
@@ -49,11 +40,6 @@ class Turn(Protocol):
 
     def end(self, failure: BaseException | None) -> Plan[None]:
         """Store the outcome of the call, and release; raises only permanent errors."""
-
-
-def is_transient(error: BaseException) -> bool:
-    """Whether an error of the client may pass without a change of the program or its grants."""
-    return isinstance(error, _TRANSIENT) and not isinstance(error, errors.PermanentlyUnavailable)
 
 
 class _Stopped(BaseException):

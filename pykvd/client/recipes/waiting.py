@@ -7,7 +7,7 @@ retries its further requests with `through_outages`.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.core import methods, retry
@@ -30,6 +30,21 @@ if TYPE_CHECKING:
     from pykvd.pb import rpc_pb2 as rpc
 
 T = TypeVar("T")
+
+_TRANSIENT: Final = (
+    errors.Unavailable,
+    errors.NoSpace,
+    errors.TooManyRequests,
+    errors.Cancelled,
+    errors.Compacted,
+    errors.LeaseLost,
+    errors.LeaseNotFound,
+)
+
+
+def is_transient(error: BaseException) -> bool:
+    """Whether an error of the client may pass without a change of the program or its grants."""
+    return isinstance(error, _TRANSIENT) and not isinstance(error, errors.PermanentlyUnavailable)
 
 
 def through_outages(

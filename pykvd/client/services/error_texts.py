@@ -14,6 +14,20 @@ _SECRET_OF_URL: Final = re.compile(r"""(?<=://)[^\s/]+(?=@)|(?P<name>[?&][\w.-]+
 
 
 def error_text(failure: BaseException) -> str:
-    """Return the type and the message of an exception, without the secrets of URLs."""
+    """Return the type and the message of an exception, and of those in its group.
+
+    The secrets of URLs are left out.
+    """
+    return without_secrets(_summary(failure))[:ERROR_MAX]
+
+
+def without_secrets(text: str) -> str:
+    """Hide the credentials and the parameters of the URLs in a text."""
+    return _SECRET_OF_URL.sub(r"\g<name>***", text)
+
+
+def _summary(failure: BaseException) -> str:
     text = "".join(traceback.format_exception_only(failure)).strip()
-    return _SECRET_OF_URL.sub(r"\g<name>***", text)[:ERROR_MAX]
+    if isinstance(failure, BaseExceptionGroup):
+        return f"{text}: {'; '.join(map(_summary, failure.exceptions))}"
+    return text

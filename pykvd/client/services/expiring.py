@@ -36,12 +36,13 @@ def write(
     one_lease: bool = False,
     spare_room: bool = False,
     on_granted: Callable[[int], object] = lambda _: None,
+    in_doubt: Callable[[], None] | None = None,
 ) -> Plan[Resp]:
     """Send a Put or a Txn, replacing each `ttl` in the request with a new lease.
 
     With `one_lease` all `ttl`s are equal, and share one lease. For `spare_room` see `WriteRequest`.
     `on_granted` gets each lease that needed a separate LeaseGrant call, as at etcd; such a lease
-    outlives its keys.
+    outlives its keys. For `in_doubt` see `Engine.call`.
     """
     deadline = engine.deadline(timeout)
     fields = WriteRequest(spare_room=spare_room)
@@ -51,7 +52,7 @@ def write(
     for puts, ttl in groups:
         _attach(puts, fields.leases.add(ID=leases.new_id(), TTL=ttl).ID)
     try:
-        return (yield from engine.call(method, request, timeout, extension=Extension(fields)))
+        return (yield from engine.call(method, request, timeout, None, in_doubt, Extension(fields)))
     except errors.Unimplemented:
         pass
     granted = []
@@ -62,7 +63,7 @@ def write(
             granted.append(lease_id)
             _attach(puts, lease_id)
         is_sent = True
-        response = yield from engine.call(method, request, engine.left(deadline))
+        response = yield from engine.call(method, request, engine.left(deadline), None, in_doubt)
     except errors.EtcdError as error:
         # If the write may have been applied, keep the leases: revoking would delete the key, whose
         # earlier value is gone.

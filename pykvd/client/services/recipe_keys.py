@@ -1,16 +1,17 @@
 """Recognizes the keys that recipes write, ours and etcd's. No I/O.
 
-A queue's *bookkeeping* is its keys for claims, delays and counters. A queue that was made in a
-namespace has them below that namespace, so `__claims/` and `__delays/` may stand anywhere in a key.
+A queue has its keys under `NAME#/` (see `client.queues.layout`). Releases up to 0.15.0 stored
+*items* under `NAME/` instead, and kept their claims, delays and counters in *bookkeeping* keys.
+Those lie below the client's namespace, so `__claims/` and `__delays/` may be anywhere in a key.
 """
 
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.common.etcd.holders import is_named_after
-from pykvd.common.etcd.queue_keys import CLAIMS, DELAYS
+from pykvd.common.etcd.queue_keys import CLAIMS, DELAYS, FOLDER
 
 if TYPE_CHECKING:
     from pykvd.client.values import KeyValue
@@ -30,6 +31,59 @@ _HELPER: Final = re.compile(rb"(\x00[0-9a-f]{1,16}|/waiters/\d+)\Z")
 # Matches the value of a lock's or semaphore's key: empty in etcd's recipe; host, process id and a
 # token in ours.
 _HOLDER: Final = re.compile(rb"\A\Z|(\A| pid \d+ )[0-9a-f]{16}\Z")
+# Matches a key under `NAME#/`. All but a name's key end with an ID, of a job or a worker.
+_QUEUE_KEY: Final = re.compile(
+    rb"(?P<queue>.*?)#/(?:(?P<folder>job|ready|delay|failed|result|run|due|worker)/"
+    rb"(?:\d{19,34}/)?(?P<id>(?:\d{5}/)?\d{34})|name/.+)",
+    re.DOTALL,
+)
+
+
+class QueuePlace(NamedTuple):
+    """Where a key lies in a queue."""
+
+    queue: bytes
+    folder: bytes
+    """The first part after `NAME#/`, such as `job`."""
+    id: bytes
+    """The ID of the job or worker; empty for a name's key."""
+
+
+def queue_place(key: bytes) -> QueuePlace | None:
+    """Return where a key lies in a queue; None if it is no queue's key."""
+    found = _QUEUE_KEY.fullmatch(key) if FOLDER in key else None
+    return found and QueuePlace(found["queue"], found["folder"] or b"name", found["id"] or b"")
+
+
+def one_for_each_job(deleted: list[KeyValue]) -> list[KeyValue]:
+    """Leave out the markers and other keys that were deleted together with their job's key."""
+    places = [queue_place(pair.key) for pair in deleted]
+    jobs = {(place.queue, place.id) for place in places if place and place.folder == b"job"}
+    return [
+        pair
+        for pair, place in zip(deleted, places, strict=True)
+        if not place or place.folder == b"job" or (place.queue, place.id or pair.value) not in jobs
+    ]
+
+
+def without_queue_work(deleted: list[KeyValue], written: list[bytes]) -> list[KeyValue]:
+    """Of the keys that one revision has deleted, leave out those of a queue's routine work.
+
+    That is a move, which also writes a key of the queue, or a worker's deletion of finished jobs.
+    """
+    working = {place.queue for place in map(queue_place, written) if place}
+    ids: dict[bytes, dict[bytes, set[bytes]]] = {}
+    for place in filter(None, (queue_place(pair.key) for pair in deleted)):
+        ids.setdefault(place.queue, {}).setdefault(place.folder, set()).add(place.id)
+    for queue, found in ids.items():
+        jobs = found.get(b"job", set())
+        # A worker deletes its own key with one job at most, at the end of a claim.
+        is_worker = len(jobs) <= 1 or b"worker" not in found
+        has_others = not found.keys() <= {b"job", b"run", b"name", b"worker"}
+        if is_worker and not has_others and jobs and jobs == found.get(b"run"):
+            working.add(queue)
+    prefixes = tuple(queue + end for queue in working for end in (FOLDER, b"/"))
+    return [pair for pair in deleted if not pair.key.startswith(prefixes)] if working else deleted
 
 
 def is_bookkeeping(key: bytes) -> bool:
@@ -38,9 +92,11 @@ def is_bookkeeping(key: bytes) -> bool:
 
 
 def is_held(pair: KeyValue | kv_pb2.KeyValue) -> bool:
-    """Whether a key surely represents a client in a lock, semaphore, double barrier or claim."""
+    """Whether a key surely represents a client in a lock, semaphore, double barrier or queue."""
     if is_named_after(pair.key, pair.lease) and _HOLDER.search(pair.value):
         return True
+    if pair.lease and (place := queue_place(pair.key)):
+        return place.folder == b"worker"
     return bool(pair.lease) and (is_bookkeeping(pair.key) or _HELPER.search(pair.key) is not None)
 
 
@@ -70,7 +126,9 @@ def ends_work(deleted: list[KeyValue]) -> bool:
 def queue_of(key: bytes) -> bytes:
     """Return the prefix of the queue of which the key is an item; empty if it is no item."""
     found = _ITEM.search(key)
-    return key[: found.start() + 1] if found and not is_bookkeeping(key) else b""
+    return (
+        key[: found.start() + 1] if found and not (is_bookkeeping(key) or queue_place(key)) else b""
+    )
 
 
 def bookkeeping_prefixes(queue: bytes) -> list[bytes]:

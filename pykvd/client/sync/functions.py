@@ -22,8 +22,8 @@ def check(field: str, function: object) -> None:
         raise TypeError(f"{field}: {_NEVER_RUNS}")
 
 
-def call(function: Callable[[], object], _limit: float | None) -> None:
-    """Call `function`. Unlike a coroutine, it cannot be ended when its time is up."""
+def call(function: Callable[[], object]) -> None:
+    """Call `function`."""
     # A plain function, such as a lambda, can return a coroutine too.
     if inspect.iscoroutine(result := function()):
         result.close()

@@ -11,24 +11,26 @@ from typing import TYPE_CHECKING
 
 from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
-from pykvd.client.locks import tenures
 from pykvd.client.locks.acquisitions import Acquisitions, Block
-from pykvd.client.recipes import claim, queue, working
-from pykvd.client.recipes.producer import Producer
-from pykvd.client.recipes.turns import TTL
+from pykvd.client.queues import claim, dead_letters, getting, inspection, queue, removal, results
+from pykvd.client.queues.endings import RetryPolicy
+from pykvd.client.queues.producing import Producer
+from pykvd.client.queues.worker import TTL, Worker
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.statements import Statement, with_statement
 from pykvd.client.services import block_ends
-from pykvd.client.sync import functions, turns
+from pykvd.client.sync import functions, slots
 from pykvd.client.sync.acquisition import Acquisition
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Signal
     from pykvd.client.inputs.arguments import Data
     from pykvd.client.locks.acquisitions import OnLost
-    from pykvd.client.recipes.rewrites import OnRewrite
+    from pykvd.client.queues.endings import Ending
+    from pykvd.client.queues.worker import Run
     from pykvd.client.recipes.session import Session
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.runner import Runner
@@ -40,79 +42,77 @@ if TYPE_CHECKING:
 
 
 class Claim:
-    """An item of a queue while it is processed; made by `claim`, and entered with `with`.
+    """A job of a queue while it is processed; made by `claim`, and entered with `with`.
 
-    It stays in the queue, where other claims do not see it, until the block ends: then it is
+    It stays in the queue, where other workers do not see it, until the block ends: then it is
     deleted. After an exception, or when the worker dies, others get it.
     """
 
     def __init__(
         self,
         runner: Runner,
-        items: queue.BaseQueue,
+        jobs: queue.Queue,
         session: Session[Lease],
+        policy: RetryPolicy,
         timeout: Duration | None,
-        attempts: int | None = None,
-        retry_delay: Duration | Callable[[int], Duration] = 0,
         *,
-        blocking: bool = True,
-        on_lost: OnLost = "warn",
-        on_rewrite: OnRewrite = "auto",
+        blocking: bool,
+        on_lost: OnLost,
     ) -> None:
         self._acquisitions = Acquisitions(
             Acquisition,
-            lambda: Acquisition(
-                runner, claim.Claim(items, session.another(), attempts, retry_delay, on_rewrite)
-            ),
+            lambda: Acquisition(runner, claim.Claim(jobs, session, policy)),
             advice="call `claim` anew for each job",
         )
         self._runner = runner
+        self._queue = jobs
         self._timeout = timeout
         self._blocking = arguments.flag("blocking", blocking)
-        self._name = items.name
-        self._block = Block(f"the claim of an item of {quoted(items.name)}", None, on_lost)
+        self._block = Block(f"the claim of an item of {quoted(jobs.name)}", None, on_lost)
 
     def __repr__(self) -> str:
-        return f"<Claim of {self._name!r}>"
+        return f"<Claim of {self._queue.name!r}>"
 
     @property
     def key(self) -> bytes:
-        """The key of the claimed item; empty until the `with` block is entered."""
+        """The key of the claimed job; empty until the `with` block is entered."""
         return self._acquisitions.current().recipe.key
 
     @property
-    def attempt(self) -> int:
-        """Which attempt at the item this is, from 1.
+    def name(self) -> bytes | None:
+        """The name that the claimed job was put with."""
+        return self._acquisitions.current().recipe.name
 
-        Without `attempts` only blocks that raised are counted, not workers that died.
-        """
+    @property
+    def attempt(self) -> int:
+        """Which attempt at the job this is, from 1."""
         return self._acquisitions.current().recipe.attempt
 
     def held(self) -> Condition:
-        """A condition for transactions that holds while the caller has the item.
+        """A condition for transactions that holds while the caller has the job.
 
-        Raises RuntimeError if the caller's block has ended, and this object has another item.
+        Raises RuntimeError if the caller's block has ended, and this object has another job.
         """
         return self._acquisitions.fenced(trusts_strangers=True).recipe.held()
 
     def progress(self, value: Data) -> bool:
-        """Replace the item's value without making it a new job: a later attempt gets this value.
+        """Replace the job's value: a later attempt gets this one. The job keeps its attempts.
 
-        The item keeps its attempts and its lease. Returns False, and writes nothing, if the claim
-        is lost, the item is gone, or a new job was written to it. Raises RuntimeError if the caller
-        has no item, or cannot be told from a late helper of an earlier block, as in `Lock.held`.
+        Returns False, and writes nothing, if the claim is lost, the job is gone, or its name was
+        put again. Raises RuntimeError if the caller has no job, or cannot be told from a late
+        helper of an earlier block, as in `Lock.held`.
         """
         data = arguments.data("value", value)
         return self._runner.run(self._acquisitions.fenced().recipe.progress(data))
 
     def give_back(self) -> None:
-        """Free the item at once, without using an attempt; the end of the block then does nothing.
+        """Free the job at once, without using an attempt; the end of the block then does nothing.
 
-        Raises RuntimeError if the caller has no item. A claim that was lost is reported as
+        Raises RuntimeError if the caller has no job. A claim that was lost is reported as
         `on_lost` says.
         """
         use = self._acquisitions.current()
-        if not use.recipe.has_item:
+        if not use.recipe.has_job:
             raise RuntimeError("the claim has no item")
         use.end(use.recipe.give_back())
         if use.recipe.was_lost:
@@ -121,84 +121,149 @@ class Claim:
     def __enter__(self) -> bytes:
         deadline = arguments.deadline(self._timeout)
         use = self._acquisitions.new(self)
-        block, *_ = tenures.inherited()  # `new` has just added it
-        claiming = use.recipe.begin(block, deadline, blocking=self._blocking)
-        return use.run(self._acquisitions.entering(use, claiming))
+        claiming = use.recipe.begin(deadline, blocking=self._blocking)
+        value = use.run(self._acquisitions.entering(use, claiming))
+        use.recipe.has_begun = True
+        return value
 
     @with_statement
-    def __exit__(self, kind: object, *_: object, _statement: Statement | None = None) -> None:
+    def __exit__(
+        self, kind: object, error: object = None, *_: object, _statement: Statement | None = None
+    ) -> None:
         use = self._acquisitions.leaving(_statement)
-        if not use.inherited:
-            try:
-                if kind is not None:
-                    use.recipe.choose_delay()
-            except Exception as problem:
-                # An error of `retry_delay` is the program's own bug and must not stay hidden, but
-                # it must not replace an interrupt either.
-                if not block_ends.is_interrupt(kind):
-                    raise
-                logger().warning("retry_delay has failed: %s", repr(problem))
-            finally:
-                self._end(use, kind)
+        if use.inherited:
+            return
+        failure = error if isinstance(error, BaseException) else None
+        ending, problem = use.recipe.ending(has_failed=kind is not None, failure=failure)
+        self._end(use, ending, kind)
+        # An error of `retry_delay` is the program's own bug and must not stay hidden, but it must
+        # not replace an interrupt either.
+        if problem and block_ends.is_interrupt(kind):
+            logger().warning("retry_delay has failed: %s", repr(problem))
+        elif problem:
+            raise problem
 
-    def _end(self, use: Acquisition[claim.Claim[Lease]], failure: object) -> None:
-        release = use.recipe.end(done=not failure)
+    def _end(
+        self, use: Acquisition[claim.Claim[Lease]], ending: Ending | None, failure: object
+    ) -> None:
+        release = use.recipe.end(ending)
         try:
-            use.end(block_ends.ending(self, use.recipe.session.engine, release, failure))
+            use.end(block_ends.ending(self, self._queue.engine, release, failure))
         except block_ends.logged_errors(failure, is_strict=True) as problem:
             block_ends.log(self, problem)
         finally:
             if use.recipe.was_lost:
                 self._block.lost(failed=bool(failure))
-        if use.recipe.complaint and not failure:
-            raise RuntimeError(use.recipe.complaint)
 
 
 class Job:
-    """An item of a queue, as `work` passes it to its handler."""
+    """A job of a queue, as `work` passes it to its handler."""
 
-    def __init__(self, runner: Runner, claimed: claim.Claim[Lease], value: bytes) -> None:
+    def __init__(self, runner: Runner, run: Run[Lease]) -> None:
         self._runner = runner
-        self._claim = claimed
-        self.value: bytes = value
-        """The item's value when this attempt began."""
-        self.key: bytes = claimed.key
-        """The item's key, which is the same in each attempt."""
-        self.attempt: int = claimed.attempt
-        """Which attempt at the item this is, from 1."""
+        self._run = run
+        self.value: bytes = run.payload
+        """The job's value when this attempt began."""
+        self.key: bytes = run.key
+        """The key that `put` has returned, which is the same in each attempt."""
+        self.name: bytes | None = run.marker.record.name
+        """The name that the job was put with."""
+        self.attempt: int = run.attempt
+        """Which attempt at the job this is, from 1."""
 
     def __repr__(self) -> str:
         return f"<Job {self.key!r}, attempt {self.attempt}>"
 
     def held(self) -> Condition:
-        """A condition for transactions that holds while this attempt has the item."""
-        return self._claim.held()
+        """A condition for transactions that holds while this attempt has the job."""
+        return self._run.held()
 
     def progress(self, value: Data) -> bool:
-        """Save a value for later attempts, as `Claim.progress` does; False if the claim is lost."""
-        data = arguments.data("value", value)
-        return self._runner.run(working.progress(self._claim, data))
+        """Save a value for later attempts, as `Claim.progress` does; False if the job is lost."""
+        return self._runner.run(self._run.progress(arguments.data("value", value)))
 
 
 class _Taking:
     """The calls that both kinds of queue share."""
 
-    _runner: Runner
-    _session: MakeSession
-    _queue: queue.Queue | queue.PriorityQueue
+    _has_priorities = False
+
+    def __init__(
+        self, runner: Runner, engine: Engine, name: Data, session: MakeSession, *, inbox: bool
+    ) -> None:
+        self._runner = runner
+        self._session = session
+        self._queue = queue.Queue(
+            engine, arguments.key("name", name), has_priorities=self._has_priorities, inbox=inbox
+        )
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._queue.name!r}>"
 
-    def get(self, timeout: Duration | None = None, *, blocking: bool = True) -> bytes:
-        """Remove the first item that is neither claimed nor delayed and return it, or wait for one.
+    def work(
+        self,
+        handler: Callable[[Job], object],
+        *,
+        concurrency: int = 1,
+        attempts: int = 5,
+        retry_delay: Duration | Callable[[int], Duration] = 10,
+        job_timeout: Duration | None = None,
+        result_ttl: Duration | None = None,
+        burst: bool = False,
+        stop: Signal | None = None,
+    ) -> None:
+        """Call `handler` for each job at least once, until `stop` is set.
 
-        It is delivered at most once: an item is lost if the process, or the connection, dies at
-        that moment. Raises QueueEmpty after `timeout`; with `blocking=False`, at once if no item
-        is free. Raises NameConflict, as `claim` does, if the next key is that of a lock.
+        A job is deleted when the handler returns. If the handler raises, that is logged and uses an
+        attempt, unless it is the client's `NoSpace`; see also `Retry` and `GiveUp`. If the process
+        dies, its jobs are free after 20 seconds. Outages and a full store are logged and outlasted;
+        only permanent errors, such as PermissionDenied, are raised.
+
+        Args:
+            handler: is called with a `Job`.
+            concurrency: how many jobs run at once, each in a thread.
+            attempts: how often a job is tried before it becomes a dead letter; see `failed`.
+            retry_delay: seconds until the next attempt, or a function of the attempt that failed.
+            job_timeout: seconds after which an attempt has failed. A coroutine is cancelled. A
+                plain function is left to itself, and RuntimeError is raised once 20 such are still
+                running.
+            result_ttl: store what the handler returns for so many seconds; see `result`.
+            burst: return as soon as no job is ready, and none of this call's is running.
+            stop: an event. Jobs that have begun are finished first.
+
         """
-        deadline, blocking = arguments.deadline(timeout), arguments.flag("blocking", blocking)
-        return self._runner.settle(self._queue.take(deadline, blocking=blocking))
+        functions.check("handler", handler)
+        worker = Worker(
+            self._queue,
+            self._session(TTL),
+            RetryPolicy(arguments.integer("attempts", attempts, 1), retry_delay),
+            concurrency=concurrency,
+            job_timeout=job_timeout,
+            result_ttl=result_ttl,
+            burst=burst,
+            stop=stop,
+        )
+        slots.work(self._runner, worker, lambda run: handler(Job(self._runner, run)))
+
+    def result(self, key: Data, timeout: Duration | None = None) -> bytes | str | None:
+        """Wait for the job with this key, and return what its handler has returned.
+
+        Its worker needs a `result_ttl`. Raises JobFailed if the job is a dead letter, JobNotFound
+        if there is neither job nor result, and TimeoutError after `timeout`.
+        """
+        deadline = arguments.deadline(timeout)
+        return self._runner.run(results.wait(self._queue, arguments.key("key", key), deadline))
+
+    def get(self, timeout: Duration | None = None, *, blocking: bool = True) -> bytes:
+        """Remove the first job that is neither claimed nor delayed and return it, or wait for one.
+
+        It is delivered at most once: a job is lost if the process, or the connection, dies at
+        that moment. Raises QueueEmpty after `timeout`; with `blocking=False`, at once if no job
+        is free.
+        """
+        deadline = arguments.deadline(timeout)
+        blocking = arguments.flag("blocking", blocking)
+        return self._runner.settle(getting.get(self._queue, deadline, blocking=blocking))
 
     def claim(
         self,
@@ -209,158 +274,111 @@ class _Taking:
         retry_delay: Duration | Callable[[int], Duration] = 0,
         blocking: bool = True,
         on_lost: OnLost = "warn",
-        on_rewrite: OnRewrite = "auto",
     ) -> Claim:
-        """Work on the first item that is free: `with queue.claim() as item:`.
+        """Work on the first job that is free: `with queue.claim() as value:`.
 
-        It is delivered at least once: again if the block raises or the worker dies. Clients in
-        other languages take claimed items too.
+        It is delivered at least once: again if the block raises or the worker dies.
 
         Args:
-            timeout: seconds that entering waits for an item, before it raises QueueEmpty.
-            ttl: seconds after a worker's death until its item is free.
-            attempts: how often an item is delivered before it is set aside; see `failed`.
-            retry_delay: after the block has raised, the item stays hidden for at least this long,
-                and later items pass it. A function gets the number of the attempt that failed.
-            blocking: if False, entering raises QueueEmpty at once if no item is free.
+            timeout: seconds that entering waits for a job, before it raises QueueEmpty.
+            ttl: seconds after a worker's death until its job is free.
+            attempts: how often a job is delivered before it becomes a dead letter; see `failed`.
+            retry_delay: after the block has raised, the job stays hidden for this long, and later
+                jobs pass it. A function gets the number of the attempt that failed.
+            blocking: if False, entering raises QueueEmpty at once if no job is free.
             on_lost: what the end of the block does if the claim was lost meanwhile, as for a lock:
                 `"warn"`, `"raise"` LeaseLost, or `"ignore"`.
-            on_rewrite: what a write to the item during the block is. `"deliver"`: a new job, which
-                is delivered afterwards. `"progress"`: a note of this job, deleted with it.
-                `"auto"`: a new job, unless the item could then come for ever. So the block's own
-                put raises RuntimeError and sets the item aside, and so does the tenth redelivery
-                in a row. `Claim.progress` is never a new job.
 
         """
         return Claim(
             self._runner,
             self._queue,
             self._session(ttl),
+            RetryPolicy(attempts, retry_delay),
             timeout,
-            attempts,
-            retry_delay,
             blocking=blocking,
             on_lost=on_lost,
-            on_rewrite=on_rewrite,
         )
 
-    def work(
-        self,
-        handler: Callable[[Job], object],
-        *,
-        attempts: int = 5,
-        retry_delay: Duration | Callable[[int], Duration] = 10,
-        job_timeout: Duration | None = None,
-        stop: Signal | None = None,
-    ) -> None:
-        """Call `handler` for one item after the other, each at least once, until `stop` is set.
-
-        An item is deleted when the handler returns. If the handler raises, that is logged and uses
-        an attempt, unless it is the client's `Unavailable` or `NoSpace`. If the process dies, the
-        item is free after 20 seconds. Outages and a full store are logged and outlasted; only
-        permanent errors, such as PermissionDenied, are raised.
-
-        Args:
-            handler: is called with a `Job`.
-            attempts: how often an item is tried before it becomes a dead letter; see `failed`.
-            retry_delay: seconds until the next attempt, or a function of the attempt that failed.
-            job_timeout: seconds after which a job has failed and loses its claim. A coroutine is
-                cancelled; a plain function goes on, and its worker takes no other job meanwhile.
-            stop: an event. A job that has begun is finished first.
-
-        """
-        functions.check("handler", handler)
-        attempts = arguments.integer("attempts", attempts, 1)
-        session = self._session(TTL)
-        worker = working.Worker(self._queue, session, attempts, retry_delay, job_timeout, stop)
-        turns.work(self._runner, worker, lambda *job: handler(Job(self._runner, *job)))
-
     def failed(self, *, limit: int = 0) -> list[DeadLetter]:
-        """The items that have used up their attempts, or `limit` of them.
+        """The jobs that have used up their attempts, or `limit` of them.
 
-        Delete an item's key to drop it.
+        Delete a dead letter's key to drop it.
         """
-        return self._runner.run(self._queue.failed(limit))
+        limit = arguments.integer("limit", limit, 0)
+        return self._runner.run(dead_letters.read(self._queue, limit))
 
     def put_back(self, item: KeyValue) -> bool:
-        """Move an item of `failed` back into the queue, with new attempts; False if it is gone."""
-        return self._runner.run(self._queue.put_back(item))
+        """Make a dead letter a new job, with its name and new attempts.
+
+        Returns False, and changes nothing, if it is gone or a newer job has its name.
+        """
+        return self._runner.run(dead_letters.put_back(self._queue, item))
 
     def cancel(self, key: Data) -> bool:
-        """Remove the item with this key, in any state; True if it was waiting or delayed.
+        """Remove the job with this key, in any state; True if it was waiting or delayed.
 
-        A worker that has the item goes on, but has lost its claim.
+        A worker that has the job goes on, but has lost its claim.
         """
-        return self._runner.run(self._queue.cancel(arguments.key("key", key)))
+        return self._runner.run(removal.cancel(self._queue, arguments.key("key", key)))
 
     def clear(self) -> int:
-        """Remove all items as `cancel` does, also the failed ones; returns their number."""
-        return self._runner.run(self._queue.clear())
+        """Remove all jobs as `cancel` does, also the dead letters; returns their number."""
+        return self._runner.run(removal.clear(self._queue))
 
     def counts(self) -> QueueCounts:
-        """How many items are waiting, claimed, delayed and failed, all at one revision."""
-        return self._runner.run(self._queue.counts())
+        """How many jobs are waiting, claimed, delayed and failed, all at one revision."""
+        return self._runner.run(inspection.counts(self._queue))
 
 
 class Queue(_Taking):
     """First in, first out; made by `Client.queue`."""
 
-    _queue: queue.Queue
+    def put(self, value: Data, *, delay: Duration = 0, name: Data | None = None) -> bytes:
+        """Add a job, which workers get after `delay` at the earliest; returns its key.
 
-    def __init__(self, runner: Runner, name: Data, session: MakeSession) -> None:
-        self._runner = runner
-        self._session = session
-        self._queue = queue.Queue(session(1).engine, arguments.key("name", name))
-
-    def put(self, value: Data, *, delay: Duration = 0) -> bytes:
-        """Add an item, which workers get after `delay` at the earliest; returns its key."""
-        return self._runner.run(self._producer(delay).put(value))
+        A `name` has one job at most. A put replaces that job's value, delay and attempts; if the
+        job is running, it runs again afterwards.
+        """
+        return self._runner.run(Producer(self._queue, 0, delay).put(value, name))
 
     def put_many(self, values: Iterable[Data], *, delay: Duration = 0) -> list[bytes]:
-        """Add any number of items, in this order; returns their keys.
+        """Add any number of jobs, in this order; returns their keys.
 
-        They are written in as few transactions as `Client.put_many` takes. If one fails, the
-        error has the keys of the earlier ones in `written`.
+        They are written in as few transactions as the server allows. If one fails, the error has
+        the keys of the earlier ones in `written`.
         """
-        return self._runner.run(self._producer(delay).put_many(values))
+        return self._runner.run(Producer(self._queue, 0, delay).put_many(values))
 
     def put_operation(self, value: Data, *, delay: Duration = 0) -> ItemPut:
-        """An operation for `txn().then(...)` that adds one item together with other writes.
+        """An operation for `txn().then(...)` that adds one job together with other writes.
 
-        Commit it with the client or namespace that has made this queue.
+        Commit it with the client or namespace that has made this queue. This host's clock gives
+        the job its place in the queue, and the beginning of its delay.
         """
-        return self._producer(delay).operation(value)
-
-    def _producer(self, delay: Duration) -> Producer:
-        return Producer(self._queue, self._queue.prefix, delay)
+        return Producer(self._queue, 0, delay).operation(value)
 
 
 class PriorityQueue(_Taking):
     """The smallest priority first; made by `Client.priority_queue`."""
 
-    _queue: queue.PriorityQueue
+    _has_priorities = True
 
-    def __init__(self, runner: Runner, name: Data, session: MakeSession) -> None:
-        self._runner = runner
-        self._session = session
-        self._queue = queue.PriorityQueue(session(1).engine, arguments.key("name", name))
+    def put(
+        self, value: Data, priority: int, *, delay: Duration = 0, name: Data | None = None
+    ) -> bytes:
+        """Add a job as `Queue.put` does, with a priority from 0 (first) to 65535.
 
-    def put(self, value: Data, priority: int, *, delay: Duration = 0) -> bytes:
-        """Add an item as `Queue.put` does, with a priority from 0 (first) to 65535."""
-        return self._runner.run(self._producer(priority, delay).put(value))
+        A `name` that has a job already keeps that job's priority.
+        """
+        return self._runner.run(Producer(self._queue, priority, delay).put(value, name))
 
     def put_many(
         self, values: Iterable[Data], priority: int, *, delay: Duration = 0
     ) -> list[bytes]:
-        """Add any number of items as `Queue.put_many` does, all with one priority."""
-        return self._runner.run(self._producer(priority, delay).put_many(values))
+        """Add any number of jobs as `Queue.put_many` does, all with one priority."""
+        return self._runner.run(Producer(self._queue, priority, delay).put_many(values))
 
     def put_operation(self, value: Data, priority: int, *, delay: Duration = 0) -> ItemPut:
-        """An operation that adds one item, as `Queue.put_operation` makes it.
-
-        Within its priority, this host's clock places the item.
-        """
-        return self._producer(priority, delay).operation(value)
-
-    def _producer(self, priority: int, delay: Duration) -> Producer:
-        return Producer(self._queue, self._queue.lane(priority), delay)
+        """An operation that adds one job, as `Queue.put_operation` makes it."""
+        return Producer(self._queue, priority, delay).operation(value)

@@ -1,4 +1,4 @@
-"""The loops of `work` and `schedule` with blocking calls; `recipes.turns` explains them."""
+"""The loop of `schedule` with blocking calls; `recipes.turns` explains it."""
 
 # Written by `make generate` from pykvd/client/aio/turns.py: change that one.
 
@@ -16,39 +16,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from datetime import datetime
 
-    from pykvd.client.recipes.claim import Claim
     from pykvd.client.recipes.turns import Turn
-    from pykvd.client.recipes.working import Worker
     from pykvd.client.schedules.scheduling import Schedule
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.runner import Runner
     from pykvd.client.txn import Condition
 
 U = TypeVar("U", bound="Turn")
-
-
-def work(
-    runner: Runner,
-    worker: Worker[Lease],
-    handler: Callable[[Claim[Lease], bytes], object],
-) -> None:
-    """Call `handler` with one claim and its item's value after the other."""
-    use = Acquisition(runner, worker)
-    try:
-        while worker.acquired or worker.pace.goes_on():
-            if not worker.acquired:
-                use.run(worker.begin())
-                continue
-            turn = worker.turn
-            call = partial(handler, turn.claim, turn.value)
-            turn.start(call)
-            if worker.timeout is not None:
-                runner.spawn(turn.watch_time(), turn.handler_ended.set)
-            _take_turn(use, call, worker.timeout)
-            del turn, call  # an idle worker must not keep the last value in memory
-    finally:
-        if use.active:
-            use.abandon()
 
 
 def schedule(
@@ -61,16 +35,16 @@ def schedule(
         use = Acquisition(runner, runs)
         try:
             if period := use.run(runs.begin()):
-                _take_turn(use, partial(function, period, runs.held()), None)
+                _take_turn(use, partial(function, period, runs.held()))
         finally:
             if use.active:
                 use.abandon()
 
 
-def _take_turn(use: Acquisition[U], function: Callable[[], object], limit: float | None) -> None:
+def _take_turn(use: Acquisition[U], function: Callable[[], object]) -> None:
     """Call the program's function, and end the turn with its outcome."""
     try:
-        functions.call(function, limit)
+        functions.call(function)
     except GeneratorExit:
         raise
     except BaseException as failure:

@@ -14,7 +14,7 @@ import pytest
 import pykvd
 import pykvd.backup
 from pykvctl.tasks.guarded_writer import GuardedWriter
-from tests.harness import PYKVD, running
+from tests.harness import PYKVD, old_queues, running
 from tests.integration.backup.commands import Backups
 from tests.integration.pykvctl.conftest import environment
 
@@ -85,13 +85,13 @@ def test_restoring_a_prefix_into_a_running_cluster_leaves_other_keys_alone(
     assert backups(*command, "--dry-run") == ""
 
 
-def test_prefix_restore_warns_that_a_restored_delayed_queue_job_is_available_at_once(
+def test_prefix_restore_warns_that_a_restored_delayed_job_of_an_old_release_is_available_at_once(
     backups: Backups,
 ) -> None:
     with pykvd.client.Client(backups.server.endpoint) as client:
         queue = client.queue("jobs")
-        queue.put("waiting")
-        job = queue.put("tomorrow", delay=86_400).decode()
+        client.put(old_queues.item_key(b"jobs"), "waiting")
+        job = old_queues.put_delayed(client, b"jobs", "tomorrow").decode()
         into = ("--into", backups.server.endpoint, f"--revision={backups.archived()}")
         queue.clear()
         for more, verb in ((["--dry-run"], "would be"), ([], "is")):

@@ -243,7 +243,7 @@ def server():
 async def bench(request, server):
     asyncio.get_running_loop().set_debug(True)  # it raises if another thread touches the loop
     with Client(server.endpoint) as admin:
-        admin.put("jobs/1", "")
+        admin.queue("jobs").put("")
         bench = Bench(server, request.param(server.endpoint, timeout=600), admin)
         await eventually(lambda: not (bench.watches() or bench.downloads()), "a clean server", 20)
         gc.disable()
@@ -388,7 +388,7 @@ async def entered_blocks(db, folder):
     stacks = {}
     for name, make in BLOCKS.items():
         view = db.namespace(f"{folder}/{name}/")
-        await done(view.put("jobs/1", ""))
+        await done(view.queue("jobs").put(""))
         stacks[name] = stack = contextlib.AsyncExitStack()
         enter = stack.enter_async_context if isinstance(db, AsyncClient) else stack.enter_context
         await done(enter(make(view)))

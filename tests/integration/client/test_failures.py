@@ -61,7 +61,7 @@ def endpoint(proxy: Proxy) -> str:
 WRITES: dict[str, Callable[[Client, str], Any]] = {
     "put": lambda client, key: client.put(key, "twice?"),
     "txn": lambda client, key: client.txn().then(putting(key, "twice?")).commit(),
-    "queue": lambda client, key: client.queue(key).put("twice?"),
+    "queue": lambda client, key: client.queue(key + "q").put("twice?"),
 }
 
 
@@ -72,16 +72,17 @@ def test_a_write_cut_off_after_it_was_sent_is_applied_at_most_once(
     direct, client = make(server.endpoint), make(endpoint(proxy))
     client.get(name)
     proxy.cut_behind = b"twice?"
+    written = name + "q#/job/" * (write == "queue")
     if server.kind is PYKVD:
         WRITES[write](client, name)
-        assert (proxy.connections, direct.range(name, prefix=True).count) == (2, 1)
+        assert (proxy.connections, direct.range(written, prefix=True).count) == (2, 1)
     else:
         with pytest.raises(Unavailable) as lost:
             WRITES[write](client, name)
         assert lost.value.maybe_applied
         assert proxy.connections == 1
     # Not by the revision: leases of earlier tests end on this server at any time.
-    assert sum(each.version for each in direct.range(name, prefix=True).kvs) <= 1
+    assert sum(each.version for each in direct.range(written, prefix=True).kvs) <= 1
     WRITES[write](client, name)
 
 

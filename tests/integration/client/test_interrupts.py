@@ -104,7 +104,7 @@ def test_interrupting_the_with_block_of_a_lock_or_other_recipe_leaks_no_key_or_l
 ):
     work = WORKS[recipe](client, name)
     leases = set(client.leases())
-    client.put("jobs/1", "")
+    client.queue("jobs").put("")
     for error in everywhere(work, KeyboardInterrupt if recipe == "lock" else TimeLimitError):
         wait_until(
             lambda: set(client.leases()) <= leases and not client.count(name, prefix=True),
@@ -112,7 +112,7 @@ def test_interrupting_the_with_block_of_a_lock_or_other_recipe_leaks_no_key_or_l
             10,
         )
         if recipe == "claim":
-            client.put("jobs/1", "")
+            client.queue("jobs").put("")
     assert_renews(client)
 
 

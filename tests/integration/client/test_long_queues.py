@@ -7,10 +7,9 @@ from contextlib import contextmanager, suppress
 import pytest
 
 import pykvd
-from pykvd.client import put
-from pykvd.client.errors import NameConflict, NoSpace
+from pykvd.client.errors import NoSpace
+from pykvd.client.queues import search
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.store.apply import picking
 from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import ITSELF
 from tests.harness import wait_until
@@ -43,31 +42,21 @@ class Counting:
         return answer
 
 
-def add(client, name, count, hidden_by=()):
-    """Items as `put` leaves them, with the keys of a claim or a delay."""
-    lease = client.lease(3600)
-    for first in range(0, count, 500):
-        keys = [f"{name}{number:07}" for number in range(first, min(first + 500, count))]
-        hiding = [put(prefix + key, "", lease=lease) for key in keys for prefix in hidden_by]
-        client.txn().then(*(put(key, "job") for key in keys), *hiding).commit()
-
-
 @pytest.mark.in_ci("2000-*")
 @pytest.mark.parametrize("kind", ["queue", "priority_queue"])
 @pytest.mark.parametrize("count", [2000, pytest.param(100_000, marks=pytest.mark.long)])
 def test_taking_a_queue_item_costs_the_same_in_short_and_long_queues(
     tmp_path, monkeypatch, kind, count
 ):
-    work, item = Counter(), picking._Queue.item
-    monkeypatch.setattr(picking._Queue, "item", lambda *a: (work.update(["keys"]), item(*a))[1])
+    work = Counter()
+    rest = [1] * (kind == "priority_queue")
 
     def cost(call):
-        """Of a call after the first, for which the member reads the queue."""
-        for _ in range(2):
-            work.clear()
-            with suppress(TimeoutError):
-                call()
-        return work["keys"], work["bytes"]
+        """The bytes of a call that also looks for due jobs and dead workers."""
+        work.clear()
+        with suppress(TimeoutError):
+            call()
+        return work["bytes"]
 
     def costs(client, name, length):
         queue = getattr(client, kind)(name)
@@ -76,25 +65,27 @@ def test_taking_a_queue_item_costs_the_same_in_short_and_long_queues(
             with queue.claim(blocking=False, attempts=3):
                 pass
 
-        add(client, f"{name}/1", length, ["__claims/", "__delays/"])
-        found = [cost(lambda: queue.get(blocking=False))]
-        add(client, f"{name}/2", length, ["__claims/"])
+        keys = queue.put_many(["job"] * length, *rest, delay=3600)
         index = client.maintenance.status().raft_index
-        found.append(cost(job))
+        found = [cost(lambda: queue.get(blocking=False)), cost(job)]
         assert client.maintenance.status().raft_index == index
-        add(client, f"{name}/3", length)
-        found += cost(job), cost(queue.get)
-        assert client.count(name + "/", prefix=True) == 3 * length - 4
+        queue.put_many(["job"] * length, *rest)
+        found += (
+            cost(job),
+            cost(queue.get),
+            cost(queue.counts),
+            cost(lambda: queue.cancel(keys[-1])),
+        )
+        assert queue.counts() == (length - 2, 0, length - 1, 0)
         return found
 
+    monkeypatch.setattr(search, "BUSY_PAUSE", 0)
     with (
         serving(tmp_path) as server,
         pykvd.Client(transport=Counting(server.transport(), work), timeout=100) as client,
     ):
         short, long = costs(client, "a", 100), costs(client, "b", count)
-    assert [keys for keys, _ in long] == [keys for keys, _ in short]
-    assert max(keys for keys, _ in long) < 20
-    assert all(size < usual * 1.2 for (_, size), (_, usual) in zip(long, short, strict=True))
+    assert all(size < usual * 1.2 for size, usual in zip(long, short, strict=True))
 
 
 @pytest.mark.parametrize("count", [4000, pytest.param(100_000, marks=pytest.mark.long)])
@@ -118,17 +109,6 @@ async def test_a_put_is_not_starved_when_thousands_of_delayed_queue_jobs_become_
             before = applier.store.revision
             assert (await member.root("KV.Put", key=b"k")).header.revision - before <= 1001
         assert (await member.write("root", "Writes.Txn", look, pick="BY_KEY")).responses
-
-
-def test_queue_get_raises_name_conflict_for_a_same_named_lock_even_in_a_long_queue(tmp_path):
-    with serving(tmp_path) as server, pykvd.Client(transport=server.transport()) as client:
-        lease = client.lease(600, id=0x7ABC)  # its key sorts behind the page that a worker reads
-        with client.lock("locked", on_lost="raise", lease=lease):
-            for name in ("plain", "locked"):
-                client.queue(name).put_many(["job"] * 2000)
-            assert client.queue("plain").get() == b"job"
-            with pytest.raises(NameConflict, match="has found 'locked/7abc'"):
-                client.queue("locked").get()
 
 
 def fill(client):
@@ -155,7 +135,7 @@ def test_a_queue_can_be_drained_while_the_store_is_at_its_quota(tmp_path):
             for _ in range(count - 2):
                 with queue.claim(blocking=False, attempts=3):
                     pass
-        assert client.count("q/", prefix=True) == 2
+        assert client.count("q#/job/", prefix=True) == 2
         assert queue.get(blocking=False)
         for refused in (lambda: client.put("k", "", ttl=5), lambda: client.lease(5)):
             with pytest.raises(NoSpace):

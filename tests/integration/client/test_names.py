@@ -68,12 +68,7 @@ def expected(what, use, place):
     if place in {"above", "beside"}:
         return "independent"
     if use in TAKES:
-        if what in HOLDERS:
-            return "NameConflict"
-        if what not in QUEUES:  # directly below the name, it is an item that was put by hand
-            return "intended" if place == "below" else "independent"
-        nested = "independent" if use.endswith("clear") else "warning"
-        return nested if place == "below" else "intended"
+        return "intended" if what in QUEUES and place == "same" else "independent"
     if place == "below":
         waits = use in {"lock", "election", "leader"} and what in HOLDERS | {"ttl", "register"}
         return "warning" if waits else "independent"

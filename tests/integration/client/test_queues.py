@@ -1,6 +1,5 @@
 """Queues with failing items on real servers: with auth, in a namespace, beside earlier releases."""
 
-import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -18,6 +17,7 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
 from tests.harness import Client, WatchStream, running
 from tests.harness.methods import HASH
+from tests.harness.old_queues import item_key
 from tests.harness.releases import released
 
 
@@ -41,7 +41,7 @@ def lock_up(root, *prefixes):
 def locked(kind):
     with running(kind, ["--bcrypt-cost=4"]) as server:
         with pykvd.Client(server.endpoint) as root:
-            lock_up(root, "app/", "narrow/", "__claims/narrow/")
+            lock_up(root, "app/", "narrow#/")
         yield server
 
 
@@ -67,18 +67,7 @@ def test_a_repeatedly_failing_queue_item_is_dead_lettered_and_can_be_requeued(
     for expected in (b"good", b"bad"):
         with queue.claim(timeout=30, attempts=1) as item:
             assert item == expected
-    # The slow item, its claim, and the count of its attempts.
-    assert (view.count("q/", prefix=True), view.count("__claims/", prefix=True)) == (1, 2)
-
-
-def test_queue_get_needs_permission_only_on_the_queues_own_prefix(app, name):
-    queue = app.queue(f"narrow/{name}")
-    with pytest.raises(PermissionDenied):
-        queue.put("later", delay=600)
-    queue.put("now")
-    assert queue.get(blocking=False) == b"now"
-    with pytest.raises(PermissionDenied):
-        app.queue("foreign").get(blocking=False)
+    assert view.count("q", prefix=True) == 3  # the slow job, its marker, and its time
 
 
 def test_queue_claim_skips_a_delayed_job_and_can_be_the_condition_of_a_transaction(app, name):
@@ -97,19 +86,9 @@ def test_queue_claim_skips_a_delayed_job_and_can_be_the_condition_of_a_transacti
             take()
 
 
-def test_a_failing_item_that_cannot_be_dead_lettered_does_not_block_the_queue(app, name, caplog):
-    queue = app.queue(f"narrow/{name}")
-    for item in ("bad", "good"):
-        queue.put(item)
-    assert fail(queue, attempts=1, ttl=600) == b"bad"
-    assert "cannot move" in caplog.text
-    with queue.claim(timeout=30) as item:
-        assert item == b"good"
-
-
 def test_concurrent_queue_workers_claim_each_job_exactly_once(app, name):
     view = app.namespace(f"app/{name}")
-    view.txn().then(*(put(f"q/{number}", str(number)) for number in range(24))).commit()
+    view.queue("q").put_many(map(str, range(24)))
 
     def work(_):
         with view.queue("q").claim(timeout=50, attempts=1) as item:
@@ -118,35 +97,6 @@ def test_concurrent_queue_workers_claim_each_job_exactly_once(app, name):
     with ThreadPoolExecutor(6) as pool:
         assert sorted(pool.map(work, range(24))) == list(range(24))
     assert not app.count(f"app/{name}", prefix=True)
-
-
-OLD_WORKER = """
-import sys, pykvd
-with pykvd.Client(sys.argv[1]) as client:
-    client.queue(pykvd.__version__).put("c")
-    with client.queue(pykvd.__version__).claim(timeout=30, ttl=600) as item:
-        print(pykvd.__version__, item.decode(), flush=True)
-        sys.stdin.read()
-"""
-
-
-@pytest.mark.in_ci("pykvd-*")
-@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
-def test_workers_of_this_and_an_earlier_release_can_consume_the_same_queue(
-    server, tmp_path, monkeypatch, release
-):
-    released(release, tmp_path, ("pykvd",))
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    command, pipe = [sys.executable, "-c", OLD_WORKER, server.endpoint], subprocess.PIPE
-    with pykvd.Client(server.endpoint) as client:
-        queue = client.queue(release)
-        queue.put("later", delay=600)
-        for item in "ab":
-            queue.put(item)
-        assert fail(queue, attempts=3, retry_delay=600) == b"a"
-        with subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe) as old:
-            assert old.stdout.readline() == f"{release} b\n".encode()
-            assert fail(queue) == b"c"
 
 
 def pick(client, order=WriteRequest.BY_KEY, **txn):
@@ -181,49 +131,33 @@ def test_the_server_side_dequeue_rpc_refuses_malformed_and_unauthorized_requests
 
 
 @pytest.mark.parametrize(("which", "rest"), [("queue", ()), ("priority_queue", (7,))])
-def test_queue_calls_denied_to_a_prefix_restricted_user_name_the_missing_grants(
-    app, name, which, rest
-):
-    def calls(queue):
-        key = queue.put("now", *rest)
-        return [
-            ("__delays", lambda: queue.put("later", *rest, delay=600)),
-            ("__delays", lambda: queue.put_many(["later"], *rest, delay=600)),
-            ("__claims", lambda: fail(queue, attempts=1)),
-            ("__failed", queue.failed),
-            ("__claims", queue.counts),
-            ("__claims", lambda: queue.cancel(key)),
-            ("__claims", queue.clear),
-        ]
-
-    for outside, call in calls(getattr(app, which)(f"app/{name}")):
-        with pytest.raises(PermissionDenied, match="auth app") as raised:
-            call()
-        assert f"'{outside}/app/{name}" in str(raised.value)
-        assert raised.value.message == PermissionDenied.text
-    results = [call() for _, call in calls(getattr(app.namespace(f"app/{name}"), which)("q"))]
-    assert results[4:] == [(0, 0, 2, 1), False, 2]
-
-
-def test_the_grants_that_a_refused_claim_names_keep_a_queues_delays_and_dead_letters(own_server):
-    with pykvd.Client(own_server.endpoint) as root:
-        queue = root.queue("app/q")
-        queue.put("next week", delay=7 * 86_400)
-        queue.put("dead")
-        fail(queue, attempts=1)
-        lock_up(root, "app/")
-    with (
-        pykvd.Client(own_server.endpoint, user="root", password="secret") as root,
-        pykvd.Client(own_server.endpoint, user="app", password="secret") as app,
+def test_queue_calls_denied_to_a_prefix_restricted_user_name_the_missing_grants(app, which, rest):
+    queue = getattr(app, which)("foreign")
+    for call in (
+        lambda: queue.put("now", *rest),
+        lambda: queue.put("now", *rest, name="doc"),
+        lambda: queue.put_many(["later"], *rest, delay=600),
+        lambda: queue.get(blocking=False),
+        queue.claim(timeout=30).__enter__,
+        lambda: queue.work(print),
+        queue.failed,
+        queue.counts,
+        lambda: queue.cancel(f"foreign#/job/00000/{0:034}"),
+        queue.clear,
     ):
-        queue = app.queue("app/q")
-        with pytest.raises(PermissionDenied, match="also needs readwrite") as raised:
-            fail(queue)
-        for prefix in re.findall("'(.*?)'", str(raised.value).partition("readwrite")[2]):
-            root.auth.grant_permission("app", "readwrite", prefix, prefix=True)
-        assert queue.counts() == (0, 0, 1, 1)
-        with pytest.raises(pykvd.client.QueueEmpty):
-            queue.get(blocking=False)
+        with pytest.raises(
+            PermissionDenied, match="needs readwrite on the prefix 'foreign#/'"
+        ) as raised:
+            call()
+        assert raised.value.message == PermissionDenied.text
+
+
+def test_a_queue_works_with_a_grant_on_its_own_keys_alone(app):
+    queue = app.queue("narrow")
+    queue.put("later", delay=600)
+    queue.put_many(["dead", "now"])
+    assert (fail(queue, attempts=1), queue.get(blocking=False)) == (b"dead", b"now")
+    assert (queue.counts(), len(queue.failed()), queue.clear()) == ((0, 0, 1, 1), 1, 2)
 
 
 def test_queue_get_honours_item_delays_when_the_client_has_credentials_but_auth_is_off(own_server):
@@ -234,19 +168,11 @@ def test_queue_get_honours_item_delays_when_the_client_has_credentials_but_auth_
             client.queue("q").get(blocking=False)
 
 
-def test_items_of_one_queue_put_many_are_delivered_in_order_despite_equal_revisions(client, name):
-    """etcd's sort by revision is not stable."""
-    queue, values = client.queue(name), [b"%d" % number for number in range(1000)]
-    queue.put_many(values)
-    client.put_many({f"{name}0{number}": "last" for number in range(1000)})
-    assert [queue.get(timeout=30) for _ in range(5)] == values[:5]
-
-
 def test_queue_put_many_splits_its_batches_to_fit_the_servers_max_txn_ops(kind):
     with running(kind, ["--max-txn-ops=16"]) as server, pykvd.Client(server.endpoint) as client:
         queue = client.queue("q")
         keys = queue.put_many(["a"] * 100) + queue.put_many(["b"] * 100, delay=600)
-        assert [each.key for each in client.range("q/", prefix=True)] == keys
+        assert [each.key for each in client.range("q#/job/", prefix=True)] == keys
         assert queue.counts() == (100, 0, 100, 0)
 
 
@@ -263,46 +189,44 @@ def test_the_repr_of_queues_and_barriers_shows_their_names():
         ]
 
 
-OLD_PRODUCER = """
+OLD_PROGRAM = """
 import sys, pykvd
 with pykvd.Client(sys.argv[1]) as client:
-    queue = client.priority_queue("ranked" + pykvd.__version__)
-    for line in sys.stdin:
-        queue.put(line.strip(), 1)
-        print(flush=True)
-    print(*(queue.get(30).decode() for _ in range(3)))
+    queue = client.priority_queue(pykvd.__version__)
+    for value, priority in (("c", 2), ("a", 1), ("d", 2), ("b", 1)):
+        queue.put(value, priority)
+    with queue.claim(timeout=30, ttl=600) as item:
+        print(item.decode(), flush=True)
+        sys.stdin.read()
 """
 
 
-@pytest.mark.in_ci("pykvd-*")
-@pytest.mark.parametrize("release", ["0.6.0", "0.7.0"])
-def test_a_priority_queue_keeps_its_order_with_producers_of_this_and_an_earlier_release(
+@pytest.mark.in_ci("pykvd-0.7.0")
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0"])
+def test_an_inbox_takes_the_free_items_of_an_early_release_in_their_order(
     server, tmp_path, monkeypatch, release
 ):
     released(release, tmp_path, ("pykvd",))
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    command, pipe = [sys.executable, "-c", OLD_PRODUCER, server.endpoint], subprocess.PIPE
+    command, pipe = [sys.executable, "-c", OLD_PROGRAM, server.endpoint], subprocess.PIPE
     with (
         pykvd.Client(server.endpoint) as client,
-        subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe, text=True) as old,
+        subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe) as old,
     ):
-        queue = client.priority_queue("ranked" + release)
-        for theirs, ours in ("ab", "cd", "ef"):
-            print(theirs, file=old.stdin, flush=True)
-            old.stdout.readline()
-            queue.put(ours, 1)
-        assert old.communicate()[0] == "a b c\n"
-        assert [queue.get(30) for _ in range(3)] == [b"d", b"e", b"f"]
+        assert old.stdout.readline() == b"a\n"
+        queue = client.priority_queue(release, inbox=True)
+        queue.put("new", 1)
+        assert [queue.get(30) for _ in range(4)] == [b"b", b"new", b"c", b"d"]
 
 
 @pytest.mark.parametrize("way", ["queue", "priority_queue"])
-def test_a_deleted_delayed_queue_job_restored_by_undo_is_available_at_once(client, name, way):
+def test_a_deleted_delayed_queue_job_restored_by_undo_keeps_its_delay(client, name, way):
     queue = getattr(client, way)(name)
     key = queue.put("a", delay=600) if way == "queue" else queue.put("a", 1, delay=600)
     client.delete(key)
     client.undo(key)
     counts = queue.counts()
-    assert (counts.waiting, counts.claimed, counts.delayed) == (1, 0, 0)
+    assert (counts.waiting, counts.claimed, counts.delayed) == (0, 0, 1)
     assert queue.cancel(key)
 
 
@@ -320,7 +244,7 @@ def test_an_idle_worker_is_woken_when_its_member_installs_a_snapshot():
             with pykvd.Client(leader.endpoint, timeout=60) as client:
                 for _ in range(3):
                     for _ in range(20):
-                        client.queue("q").put("job")
+                        client.put(item_key(b"q"), "job")
                     for each in (leader, other):  # commits the store, so that the log can be cut
                         with Client(each.endpoint) as member:
                             member.call(HASH, None)

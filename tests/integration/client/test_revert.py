@@ -11,7 +11,7 @@ import pytest
 from pykvd.client import Client, errors
 from pykvd.client.core.engine import Engine
 from pykvd.client.history.guarded_writes import GuardedWrites
-from tests.harness import PYKVD, running, wait_until
+from tests.harness import PYKVD, old_queues, running, wait_until
 from tests.integration.client.reverting import MANY, before_second_write, now, spoil, values
 
 
@@ -107,10 +107,10 @@ def test_revert_to_a_compacted_revision_raises_and_names_the_oldest_available_re
     assert db.revert("conf/", revision=refusal.value.compact_revision).changed == 1
 
 
-def test_revert_reports_restored_delayed_queue_jobs_that_become_available_at_once(app):
+def test_revert_reports_restored_delayed_jobs_of_old_releases_that_become_available_at_once(app):
     queue = app.queue("jobs")
-    queue.put("today")
-    delayed = queue.put("tomorrow", delay=86_400)
+    app.put(old_queues.item_key(b"jobs"), "today")
+    delayed = old_queues.put_delayed(app, b"jobs", "tomorrow")
     good = app.delete("", prefix=True).revision - 1
     assert (app.revert("jobs/", revision=good).freed_early, queue.counts().waiting) == (
         [delayed],

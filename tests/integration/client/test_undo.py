@@ -10,7 +10,7 @@ import pytest
 
 from pykvd.client import AmbiguousUndo, Client, KeyChanged, LeaseNotFound, NothingToUndo, errors
 from pykvd.client.history.undoing_prefix import PrefixUndo
-from tests.harness import PYKVD, running, wait_until
+from tests.harness import PYKVD, old_queues, running, wait_until
 
 DATA = {f"item/{number:02}": str(number) for number in range(20)}
 
@@ -608,19 +608,21 @@ def test_undo_raises_if_it_can_restore_none_of_the_deleted_keys(app, rescuer):
 
 @pytest.mark.parametrize("deleted", ["", "shop/", "shop/jobs/"])
 def test_undo_reports_queue_jobs_that_lose_their_delay(app, deleted):
-    queue = app.namespace("shop/").queue("jobs")
-    retried = queue.put("retried")
-    with pytest.raises(ZeroDivisionError), queue.claim(retry_delay=600):
-        raise ZeroDivisionError
-    queue.put("waiting")
-    delayed = [b"shop/" + retried, b"shop/" + queue.put("tomorrow", delay=86_400)]
+    """Only the jobs of 0.15.0 and earlier do: a lease has timed their delays."""
+    shop = app.namespace("shop/")
+    queue = shop.queue("jobs")
+    retried, lease = old_queues.item_key(b"jobs"), shop.lease(600)
+    shop.put(retried, "retried")
+    shop.put(b"__claims/" + retried, "delayed", lease=lease)
+    shop.put(old_queues.item_key(b"jobs"), "waiting")
+    delayed = [b"shop/" + retried, b"shop/" + old_queues.put_delayed(shop, b"jobs", "tomorrow")]
     app.delete(deleted, prefix=True)
     assert app.undo(deleted, prefix=True, dry_run=True).freed_early == delayed
     done = app.undo(deleted, prefix=True)
     assert (done.freed_early, queue.counts().waiting) == (delayed, 3)
     assert pickle.loads(pickle.dumps(done)).freed_early == delayed
     _revision, _changes, _skipped, _lease_ended = done
-    cancelled = queue.put("cancelled", delay=600)
+    cancelled = old_queues.put_delayed(shop, b"jobs", "cancelled")
     queue.cancel(cancelled)
     assert app.undo(b"shop/" + cancelled).freed_early == [b"shop/" + cancelled]
 
@@ -665,7 +667,7 @@ def test_undo_by_a_prefix_restricted_user_reports_restored_queue_jobs_that_lose_
         root.auth.enable()
         tenant = make(server.endpoint, user="shop", password="secret")
         app = tenant.namespace("/shop/")
-        job = b"/shop/" + app.queue("jobs").put("tomorrow", delay=86_400)
+        job = b"/shop/" + old_queues.put_delayed(app, b"jobs", "tomorrow")
         revision = accident(app)
         assert tenant.history("/shop/", prefix=True)[-1].revision == revision
         assert tenant.undo("/shop/", prefix=True).freed_early == [job]

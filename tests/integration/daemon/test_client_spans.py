@@ -20,7 +20,7 @@ import pykvd
 from pykvd.client import LeaseNotFound, QueueEmpty, Unavailable, put
 from pykvd.client.core import methods, retry, tracing
 from pykvd.client.core.engine import Engine
-from pykvd.client.recipes import items
+from pykvd.client.queues import search
 from pykvd.client.recipes import registration as registrar
 from pykvd.client.sync.runner import Runner
 from tests.harness import free_port, wait_until
@@ -181,8 +181,8 @@ def test_a_trace_span_is_marked_failed_only_if_its_request_makes_the_client_call
 def test_polling_an_empty_queue_creates_only_a_few_trace_spans_until_an_item_is_claimed(
     client, spans, requests, monkeypatch
 ):
-    monkeypatch.setattr(items, "POLL_PAUSE", 0.005)
-    monkeypatch.setattr(items, "IDLE_PAUSE", 0.005)
+    monkeypatch.setattr(search, "POLL_PAUSE", 0.005)
+    monkeypatch.setattr(search, "IDLE_PAUSE", 0.005)
     queue = client.queue("queues/idle")
     with ThreadPoolExecutor(1) as pool:
         claimed = pool.submit(queue.claim().__enter__)

@@ -26,7 +26,7 @@ view.lock("given", lease=lease).acquire()
 view.election("election", ttl=600).campaign()
 view.double_barrier("barrier", 1, ttl=600).enter()
 view.register("registration", ttl=600)
-db.put("stays/jobs/1", "")
+db.queue("stays/jobs").put("")
 db.queue("stays/jobs").claim(ttl=600).__enter__()
 db.put("stays/ttl", "", ttl=600)
 db.put("stays/leased", "", lease=lease)
@@ -47,7 +47,7 @@ def holder(code, path, *wrapper):
 
 
 def held(db):
-    return db.count("held/", prefix=True) + db.count("__claims/", prefix=True)
+    return db.count("held/", prefix=True) + db.count("stays/jobs#/worker/", prefix=True)
 
 
 def wait_for_looks(path):
@@ -67,7 +67,8 @@ def test_killing_a_client_process_frees_its_locks_and_claims_but_keeps_its_ttl_k
             with holder(EVERYTHING, path):
                 assert held(db) == 8
             wait_until(lambda: not held(db), "the release", 20)
-        assert db.count("stays/", prefix=True) == 3
+        assert db.count("stays/", prefix=True) == 4
+        assert db.queue("stays/jobs").counts() == (1, 0, 0, 0)
     wait_until(lambda: not list(path.glob(f"daemon/{PREFIX}*")), "the files' removal")
 
 

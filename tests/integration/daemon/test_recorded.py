@@ -49,7 +49,7 @@ def test_a_killed_daemons_directory_from_an_old_release_opens_with_all_its_state
         wait_until(lambda: not db.count("lock/", prefix=True), "the dead holder's lock to end")
         assert db.existing_lease(db.get("stored").lease).info().ttl > TTL - 2 * DOWNTIME
         assert db.existing_lease(db.get("stored").lease).info().ttl <= TTL - DOWNTIME
-        assert (db.increment("counter"), db.queue("jobs").get()) == (42, b"job")
+        assert (db.increment("counter"), db.queue("jobs", inbox=True).get()) == (42, b"job")
         check_leases_end_with_their_keys(db, ["stored", "logged"])
 
 

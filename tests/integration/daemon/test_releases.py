@@ -79,7 +79,7 @@ def test_a_store_of_release_0_5_upgrades_to_the_highest_feature_level_with_its_d
     with pykvd.open(path) as db:
         wait_until(lambda: f"feature_level {HIGHEST}" in http_get(path, "/metrics"), "the level")
         assert (db.increment("n"), [db.get("n").lease]) == (42, db.leases())
-        assert [db.queue("q").get(), db.queue("q").get()] == [b"a", b"b"]
+        assert [db.queue("q", inbox=True).get() for _ in "ab"] == [b"a", b"b"]
     db.wait_stopped()
     code = "try: pykvd.open(path)\nexcept pykvd.OpenError as error: print(error)"
     assert "written by a newer pykvd" in output(*python(code, path), **old)

@@ -90,7 +90,7 @@ with pytest.raises(NoSpace):
     for _ in range(1000):
         with db.lock("x" * 20_000):
             pass
-assert db.delete("k") and not db.count("q/", prefix=True) and starts(path) == 1
+assert db.delete("k") and not db.count("q#/", prefix=True) and starts(path) == 1
 other.unlink()
 db.wait_stopped()
 """
@@ -108,7 +108,7 @@ def test_a_queue_that_has_filled_the_quota_can_still_be_drained(path):
             for _ in range(count):
                 with queue.claim(blocking=False, attempts=3):
                     pass
-        assert not db.count("q/", prefix=True)
+        assert not db.count("q#/", prefix=True)
 
 
 def test_deleting_keys_on_a_full_disk_shrinks_the_database_file_and_allows_writes_again(path):

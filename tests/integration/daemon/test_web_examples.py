@@ -149,7 +149,10 @@ def test_the_report_example_marks_a_job_failed_after_its_last_attempt_and_keeps_
             wait_until(lambda: "deadly" in api.calls, "the call in which its worker is killed")
         api.opened.set()
         with worker(path, api) as second:
-            wait_until(lambda: second.poll() or not db.count("queues/", prefix=True), "all jobs")
+            wait_until(
+                lambda: second.poll() or not db.count("queues/reports#/job/", prefix=True),
+                "all jobs",
+            )
             assert second.poll() is None
         assert {ask(reports, "GET", f"/reports/{name}") for name in names} == {(200, "failed")}
         assert ask(reports, "GET", "/reports/binary") == (200, "\xff")

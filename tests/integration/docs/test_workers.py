@@ -71,26 +71,39 @@ def workers(tmp_path):
 
 def test_the_worker_example_goes_on_after_a_kill_and_a_bad_job_and_ends_at_sigterm(db, workers):
     jobs = db.queue("queues/print")
-    db.put("queues/print/first", "20")
+    first = jobs.put("20")
     killed = workers.start("worker.py")
-    workers.wait_for("attempt 1 at b'queues/print/first'")
+    workers.wait_for(f"attempt 1 at {first.decode()}")
     killed.kill()
-    db.put("queues/print/bad", "many")
+    jobs.put("many")
     other = workers.start("worker.py", "attempts=3", "attempts=3, retry_delay=0")
+    assert jobs.result(first, PATIENCE) == "done"
     wait_until(lambda: jobs.counts() == (0, 0, 0, 1), "both jobs", PATIENCE, pause=0.1)
     (bad,) = jobs.failed()
     assert (bad.error.startswith("ValueError: invalid literal"), bad.pid) == (True, other.pid)
 
-    db.put("queues/print/last", "10")
-    workers.wait_for("attempt 1 at b'queues/print/last'")
+    last = jobs.put("10")
+    workers.wait_for(f"attempt 1 at {last.decode()}")
     other.send_signal(signal.SIGTERM)
     assert other.wait(PATIENCE) == 0
-    assert db.count("results/", prefix=True) == 2
+    assert jobs.result(last) == "done"
+
+
+def test_a_job_of_the_worker_example_can_end_a_pool_of_forked_processes(db, workers):
+    key = db.queue("queues/print").put("1")
+    pool = """import multiprocessing, warnings
+        warnings.simplefilter("ignore", DeprecationWarning)  # of a fork beside threads
+        with multiprocessing.get_context("fork").Pool(1) as pool:
+            pool.apply(time.sleep, [0])
+            pool.apply_async(time.sleep, [600])
+            time.sleep(0.1)"""
+    workers.start("worker.py", "time.sleep(0.1)", pool)
+    assert db.queue("queues/print").result(key, PATIENCE) == "done"
 
 
 def test_the_worker_example_ends_if_its_embedded_store_is_gone(workers, tmp_path):
     with pykvd.open(tmp_path / "app.pykvd") as client:
-        client.put("queues/print/flyer", "1")
+        client.queue("queues/print").put("1")
         process = workers.start("worker.py")
         workers.wait_for("attempt 1 at")
     (tmp_path / "app.pykvd").rename(tmp_path / "gone")
@@ -219,7 +232,7 @@ def test_the_examples_outlast_a_killed_leader_an_outage_and_a_full_store(
         begin_jobs()
         store.stop()
         workers.wait_for_another("the schedule 'schedules/report' is waiting for the store")
-        workers.wait_for("the job b'queues/print/")
+        workers.wait_for("the worker of 'queues/print' is waiting for the store")
         store.resume()
         check_services()
 
@@ -232,5 +245,5 @@ def test_the_examples_outlast_a_killed_leader_an_outage_and_a_full_store(
                 db.maintenance.defragment(endpoint)
         check_services()
 
-        assert db.count("results/", prefix=True) == 18
+        assert db.count("queues/print#/result/", prefix=True) == 18
         assert [each.poll() for each in services] == [None] * 4

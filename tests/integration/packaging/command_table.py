@@ -45,6 +45,10 @@ put __failed/jobs/a/1 job
 queue failed jobs
 queue retry jobs --all
 queue status jobs
+queue put jobs job
+queue list
+queue show jobs
+queue cancel jobs jobs/1
 init 127.0.0.1
 hosts apply 127.0.0.2 ! is not a host
 hosts install . ! neither a wheel

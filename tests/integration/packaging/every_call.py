@@ -148,6 +148,8 @@ def use_queues(make_queue, client, *priority):
     refused(KeyError, fail)
     assert claimed.put_back(claimed.failed()[0])
     assert claimed.counts().waiting == 1
+    key = taken.put("4", *priority)
+    refused(TimeoutError, lambda: taken.result(key, timeout=0.1))
     stop = threading.Event()
 
     def handle(job):

@@ -116,7 +116,7 @@ def test_a_user_created_by_auth_app_can_use_queues_without_permission_denied_log
                 raise KeyError
             assert whole.counts() == (1, 0, 2, 1)
             assert "request denied" not in caplog.text
-            with pytest.raises(errors.PermissionDenied, match="__failed//other/tasks/"):
+            with pytest.raises(errors.PermissionDenied, match="/other/tasks#/"):
                 shop.queue("/other/tasks").failed()
             assert "request denied" in caplog.text
 

@@ -3,8 +3,6 @@
 import json
 import os
 import signal
-import subprocess
-import sys
 import threading
 from base64 import b64decode
 from contextlib import suppress
@@ -14,10 +12,10 @@ from uuid import uuid4
 import pytest
 
 import pykvd
-from pykvd.client.recipes.queue import BaseQueue
+from pykvd.client.queues import dead_letters
 from tests.harness import PYKVD, running
 from tests.harness.completion import offered
-from tests.harness.releases import released
+from tests.harness.old_queues import item_key
 from tests.integration.pykvctl.past import Cli
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.terminals import on_pty
@@ -91,45 +89,23 @@ def test_queue_failed_shows_the_error_host_and_process_of_a_job(cli, client, nam
     older, newer = cli("queue", "failed", name).splitlines()
     assert older.split("\t")[1:] == ['"older"']
     origin = [f'"{gethostname()}"', str(os.getpid())]
-    assert newer.split("\t")[1:] == ['"bad"', '"ValueError: two\\nlines"', *origin]
+    *cells, traceback = newer.split("\t")[1:]
+    assert cells == ['"bad"', '"ValueError: two\\nlines"', *origin]
+    assert traceback.startswith('"Traceback (most recent call last):\\n')
+    assert b"\n    ValueError: two" in on_pty(
+        ["queue", "failed", name], cli.environ | {"TERM": "xterm"}
+    )
     assert "ERROR" in cli("queue", "failed", name, "-wtable")
     older, newer = json.loads(cli("queue", "failed", name, "-wjson"))["items"]
     assert ("error" in older, newer["error"]) == (False, "ValueError: two\nlines")
-    cli("queue", "retry", name, queue.failed()[1].key.decode())
-    assert client.count(f"__failed/{name}", prefix=True) == 1
-
-
-OLD_WORKER = """
-import sys
-sys.path.insert(0, sys.argv[1])
-import pykvd
-assert pykvd.__version__ == "0.14.1"
-with pykvd.Client(sys.argv[2], timeout=60) as client:
-    queue = client.queue(sys.argv[3])
-    (failed,) = queue.failed()
-    assert (failed.value, queue.counts()) == (b"bad", (0, 0, 0, 1))
-    assert queue.put_back(failed)
-    try:
-        with queue.claim(attempts=1) as item:
-            raise KeyError
-    except KeyError:
-        assert (item, queue.counts()) == (b"bad", (0, 0, 0, 1))
-"""
-
-
-def test_a_worker_of_0_14_1_is_not_confused_by_recorded_errors(server, client, name, tmp_path):
-    released("0.14.1", tmp_path)
-    queue = with_recorded_error(client.queue(name))
-    subprocess.run([sys.executable, "-c", OLD_WORKER, tmp_path, server.endpoint, name], check=True)
-    assert [(each.value, each.error) for each in queue.failed()] == [(b"bad", None)]
+    assert newer["traceback"] == queue.failed()[1].traceback
 
 
 def test_queue_retry_requeues_a_single_item_by_the_key_that_queue_failed_prints(cli, client, name):
     queue = client.queue(name)
-    client.put(name.encode() + b"/\xff\t", "by hand")
-    fail(queue)
+    client.put(b"__failed/%b/\xff\t/1" % name.encode(), "by hand")  # as 0.15.0 has stored it
     with_failed(queue, "stays")
-    key = cli.lines("queue", "failed", name)[-1][0]
+    key = cli.lines("queue", "failed", name)[0][0]
     assert cli("queue", "retry", name, key) == "put back 1 item\n"
     assert (drained(queue), queue.counts().failed) == ([b"by hand"], 1)
     assert cli.fails("queue", "retry", name, key)[1] == 1
@@ -139,7 +115,7 @@ def test_queue_retry_accepts_keys_printed_by_queue_failed_with_hex(cli, client, 
     with_failed(client.queue(name), "ab")
     assert r"\x61\x62" in cli("queue", "failed", name, "--hex", "-wtable")
     ((key, value),) = cli.lines("queue", "failed", name, "--hex")
-    assert (key[:9], value) == (r'"\x5f\x5f', r'"\x61\x62"')
+    assert (key[:9], value) == (r'"\x71\x75', r'"\x61\x62"')
     assert cli("queue", "retry", name, key) == "put back 1 item\n"
 
 
@@ -164,31 +140,18 @@ def test_queue_failed_truncates_long_values_only_on_a_terminal(cli, client, name
     assert b"(5.0 kB)" in shown
 
 
-def test_queue_retry_warns_when_items_put_under_custom_keys_are_requeued_under_new_keys(
-    cli, client, name
-):
-    queue = with_failed(client.queue(name), "unnamed")
-    client.put_many({f"{name}/{each}": "" for each in ("7", "doc-8", "doc-9")})
-    fail(queue, 3)
-    told = run_cli(["queue", "retry", name, queue.failed()[-1].key.decode()], cli.environ)[1]
-    assert f'"{name}/doc-9" came back under a new key' in told.decode()
-    told = run_cli(["queue", "retry", name, "--all"], cli.environ)[1]
-    assert f'"{name}/7" and 1 more came back under' in told.decode()
-    fail(queue, 4)
-    assert run_cli(["queue", "retry", name, "--all"], cli.environ)[1] == b""
-
-
 def test_an_interrupted_queue_retry_reports_how_many_items_it_requeued(
     cli, client, name, monkeypatch
 ):
-    queue, put_back = with_failed(client.queue(name), "a", "b", "c"), BaseQueue.put_back
+    queue, put_back = with_failed(client.queue(name), "a", "b", "c"), dead_letters.retry
+    last = queue.failed()[-1].key
 
-    def interrupted(self, item):
-        if item.value == b"c":
+    def interrupted(stored, key):
+        if key == last:
             signal.raise_signal(signal.SIGINT)
-        return put_back(self, item)
+        return put_back(stored, key)
 
-    monkeypatch.setattr(BaseQueue, "put_back", interrupted)
+    monkeypatch.setattr(dead_letters, "retry", interrupted)
     # The program runs without Python's handler, so the command needs its own.
     before = signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
@@ -203,26 +166,13 @@ def test_queue_retry_preserves_the_priority_of_failed_items(cli, client, name):
     queue = client.priority_queue(name)
     queue.put("failed 1", 1)
     queue.put("failed 5", 5)
-    client.put(f"{name}/00007/{0:016}", "failed 7")  # as etcd's client writes it
-    fail(queue, 3)
+    client.put(f"__failed/{name}/00007/{0:016}/1", "failed 7")  # etcd's client had put it
+    fail(queue, 2)
     for priority in (1, 3, 9):
         queue.put(str(priority), priority)
-    client.put(f"{name}/00005/{9 * 10**18}", "5")  # from a host whose clock is ahead
+    queue.put("5", 5)
     assert json.loads(cli("queue", "retry", name, "--all", "-wjson")) == {"retried": 3}
     assert drained(queue) == [b"1", b"failed 1", b"3", b"5", b"failed 5", b"failed 7", b"9"]
-
-
-@pytest.mark.parametrize("inner", ["high", "12345", "1" * 19])
-def test_queue_retry_on_a_parent_prefix_takes_a_nested_queues_item_only_by_its_key(
-    cli, client, name, inner
-):
-    queue = with_failed(client.queue(f"{name}/{inner}"), "job")
-    cli("queue", "retry", name, "--all")
-    (failed,) = queue.failed()
-    cli("queue", "retry", name, failed.key.decode())
-    (item,) = client.range(name, prefix=True)
-    assert item.key.decode().rpartition("/")[0] == f"{name}/{inner}"
-    assert drained(queue) == [b"job"]
 
 
 def test_queue_retry_all_requeues_each_failed_job_only_once_even_if_it_fails_again(
@@ -230,23 +180,22 @@ def test_queue_retry_all_requeues_each_failed_job_only_once_even_if_it_fails_aga
 ):
     values = [b"%d" % number for number in range(40)]  # more than a page
     client.put_many({f"__failed/{name}/{at:034}/1": value for at, value in enumerate(values)})
-    queue, put_back = client.queue(name), BaseQueue.put_back
-    again = set(values[:3])
+    queue, put_back = client.queue(name), dead_letters.retry
+    again = {each.key for each in queue.failed(limit=3)}
 
-    def beside_a_worker(self, item):
-        done = yield from put_back(self, item)
-        if item.value in again:
-            again.remove(item.value)
+    def beside_a_worker(stored, key):
+        done = yield from put_back(stored, key)
+        if key in again:
             fail(queue)
             client.delete(f"__failed/{name}/{5:034}/1")
             client.compact(client.put("other", "").revision)
         return done
 
-    monkeypatch.setattr(BaseQueue, "put_back", beside_a_worker)
+    monkeypatch.setattr(dead_letters, "retry", beside_a_worker)
     assert len(cli.lines("queue", "failed", name)) == 40
     assert cli("queue", "retry", name, "--all") == "put back 39 items\n"
     assert [item.value for item in queue.failed()] == values[:3]
-    assert [item.value for item in client.range(name, prefix=True)] == values[3:5] + values[6:]
+    assert drained(queue) == values[3:5] + values[6:]
 
 
 def test_queue_commands_list_and_retry_items_inside_a_namespace(cli, client, name):
@@ -254,36 +203,10 @@ def test_queue_commands_list_and_retry_items_inside_a_namespace(cli, client, nam
     place = name, "--namespace=/shop/"
     assert "failed\t2" in cli("queue", "status", *place)
     printed = cli.lines("queue", "failed", *place)[0][0].strip('"')
-    assert client.get_text(printed) == "a"
+    assert client.get_text(printed).endswith("\na")
     for key in (printed, queue.failed()[1].key.decode()):
         cli("queue", "retry", *place, key)
     assert drained(queue) == [b"a", b"b"]
-
-
-@pytest.mark.parametrize("words", [["status"], ["failed"], ["retry", "--all"]])
-def test_a_queue_name_that_includes_its_namespace_prefix_suggests_the_namespace_flag(
-    cli, client, name, words
-):
-    with_failed(client.namespace("/shop/").queue(name), "a")
-    told = run_cli(["queue", *words, f"/shop/{name}"], cli.environ)[1]
-    assert f'"{name}" --namespace "/shop/"' in told.decode()
-    assert run_cli(["queue", *words, name, "--namespace=/shop/"], cli.environ)[1] == b""
-
-
-def test_queue_status_warns_once_if_both_namespaced_and_plain_clients_use_the_same_queue(
-    cli, client, name
-):
-    client.namespace("/shop/").queue(name).put("a", delay=600)
-    client.put(f"__failed//shop/{name}/b/1", "b")
-    shown = on_pty(["queue", "status", f"/shop/{name}"], cli.environ).decode()
-    (warning,) = shown.splitlines()[4:]
-    assert warning.endswith('--namespace "/shop/"')
-
-
-def test_queue_failed_with_an_unknown_queue_name_hints_to_check_the_name(cli, client, name):
-    client.queue(name).put("a")
-    assert b"hint" not in on_pty(["queue", "failed", name], cli.environ)
-    assert b"check the name" in on_pty(["queue", "failed", name[:-1]], cli.environ)
 
 
 def test_queue_commands_with_invalid_arguments_fail_and_write_nothing(cli, client, name):
@@ -303,6 +226,13 @@ def test_queue_commands_with_invalid_arguments_fail_and_write_nothing(cli, clien
         (["retry", name, '"\\q"'], "escape"),
         (["retry", name, "--all", "-wfields"], "not supported"),
         (["retry", name, "--all", "-wprotobuf"], "not supported"),
+        (["list", "a", "b"], "at most one prefix"),
+        (["show", name, "--limit=-1"], "--limit"),
+        (["put"], "needs the name"),
+        (["put", name], "needs a value"),
+        (["put", name, "a", "--priority=65536"], "--priority"),
+        (["cancel", name], "the key of a job"),
+        (["cancel", name, "data"], "not a job of this queue"),
         (["retry", name, key, "--max-request-bytes=200"], "limit"),
     ]:
         out, told, status = run_cli(["queue", *words], cli.environ)
@@ -314,7 +244,7 @@ def test_queue_retry_all_stops_at_a_prefix_quota_and_reports_how_many_jobs_it_re
     with running(PYKVD, ["--bcrypt-cost=4"]) as server, pykvd.Client(server.endpoint) as client:
         cli = Cli(server)
         with_failed(client.namespace("/shop/").queue("jobs"), "a", "b", "c")
-        cli("quota", "set", "/shop/jobs/", "--keys=2")
+        cli("quota", "set", "/shop/jobs#/job/", "--keys=2")
         for user in ("root", "shop"):
             client.auth.add_user(user, "secret")
             client.auth.add_role(user)
@@ -322,8 +252,8 @@ def test_queue_retry_all_stops_at_a_prefix_quota_and_reports_how_many_jobs_it_re
         client.auth.grant_permission("shop", "readwrite", "/shop/", prefix=True)
         client.auth.enable()
         cli.environ["ETCDCTL_USER"] = "shop:secret"
-        told = run_cli(["queue", "status", "/shop/jobs"], cli.environ)[1]
-        assert b'"__failed//shop/jobs/"' in told
+        told = run_cli(["queue", "status", "jobs"], cli.environ)[1]
+        assert b'"jobs#/"' in told
         place = "jobs", "--namespace=/shop/"
         out, told, status = run_cli(["queue", "retry", *place, "--all"], cli.environ)
         assert (out, status) == (b"put back 2 items\n", 1)
@@ -339,4 +269,88 @@ def test_queue_status_against_an_unresponsive_server_fails_with_deadline_exceede
 
 
 def test_queue_subcommands_tab_complete():
-    assert list(offered("queue", "")) == ["status", "failed", "retry"]
+    assert list(offered("queue", "")) == [
+        "list",
+        "show",
+        "status",
+        "put",
+        "cancel",
+        "failed",
+        "retry",
+    ]
+
+
+def test_queue_list_shows_each_queue_with_its_counts_oldest_job_and_workers(cli, client, name):
+    client.put_many({f"{name}/data/{number}": "" for number in range(40)})
+    with_failed(client.queue(f"{name}/a"), "x").put_many([""] * 50)
+    client.priority_queue(f"{name}/b").put("later", 3, delay=600)
+    client.put(item_key(f"{name}/old".encode()), "")
+    with client.queue(f"{name}/a").claim():
+        rows = [line.split("\t") for line in cli("queue", "list", name).splitlines()]
+        shown = json.loads(cli("queue", "list", name, "-wjson"))["queues"]
+    assert [row[:5] + row[6:] for row in rows] == [
+        [f'"{name}/a"', "49", "1", "0", "1", "1"],
+        [f'"{name}/b"', "0", "0", "1", "0", "0"],
+        [f'"{name}/old"', "1", "0", "0", "0", "0"],
+    ]
+    young, none, old = (each["oldest_ready_seconds"] for each in shown)
+    assert (young < 600, none, old > 86_400, rows[1][5]) == (True, None, True, "-")
+    assert "OLDEST" in cli("queue", "list", "-wtable")
+
+
+def test_queue_show_names_the_workers_with_their_jobs_and_the_first_waiting_jobs(cli, client, name):
+    queue = client.queue(name)
+    running_key = queue.put("\x1b[2J", name="doc")
+    first, *_ = queue.put_many(["a", "b", "c"])
+    with queue.claim():
+        text = cli("queue", "show", name, "--limit=1")
+        shown = json.loads(cli("queue", "show", name, "-wjson"))
+    assert text.split("\n\n")[1:] == [
+        (
+            f'worker on "{gethostname()}", process {os.getpid()}: 1 of 1 slots\n'
+            f'  "{running_key.decode()}"\t"doc"\t0\t"\\x1b[2J"'
+        ),
+        f'waiting: the first 1 of 3\n  "{first.decode()}"\t-\t0\t"a"\n',
+    ]
+    (worker,) = shown["workers"]
+    assert (worker["pid"], [job["name"] for job in worker["jobs"]]) == (os.getpid(), ["doc"])
+    assert [b64decode(job["value"]) for job in shown["first_waiting"]] == [b"a", b"b", b"c"]
+
+
+def test_queue_put_adds_a_job_whose_key_queue_cancel_takes(cli, client, name):
+    place = name, "--namespace=/shop/"
+    key = cli("queue", "put", *place, "later", "--delay=10m").strip()
+    cli("queue", "put", *place, "last", "--priority=5")
+    for value in ("draft", "final"):
+        shown = json.loads(cli("queue", "put", *place, value, "--name=doc", "-wjson"))
+        assert client.get_text(b64decode(shown["key"])) == value
+    queue = client.priority_queue(f"/shop/{name}")
+    assert queue.counts() == (2, 0, 1, 0)
+    assert cli("queue", "cancel", *place, key) == "cancelled 1 waiting job\n"
+    assert json.loads(run_cli(["queue", "cancel", *place, key, "-wjson"], cli.environ)[0]) == {
+        "cancelled": 0
+    }
+    assert (drained(queue), sum(queue.counts())) == ([b"final", b"last"], 0)
+
+
+def test_queue_retry_all_keeps_a_dead_letter_whose_name_has_a_newer_job(cli, client, name):
+    queue = client.queue(name)
+    queue.put("old", name="doc")
+    fail(queue)
+    queue.put("new", name="doc")
+    out, told, _ = run_cli(["queue", "retry", name, "--all"], cli.environ)
+    assert (out, b"newer jobs have their names: 1" in told) == (b"put back 0 items\n", True)
+    assert drained(queue) == [b"new"]
+
+
+@pytest.mark.parametrize("verb", ["list", "show", "status", "failed"])
+def test_queue_commands_note_a_name_without_keys_and_a_key_that_is_left_alone(
+    cli, client, name, verb
+):
+    out, told, status = run_cli(["queue", verb, name], cli.environ)
+    assert (status, name.encode() in told) == (0, True)
+    assert out.startswith(b"waiting\t0\n") == (verb in {"show", "status"})
+    client.queue(name).put("a")
+    assert run_cli(["queue", verb, name], cli.environ)[1] == b""
+    client.put(f"{name}/doc-7", "")
+    assert b"doc-7' alone" in run_cli(["queue", verb, name], cli.environ)[1]

@@ -13,7 +13,7 @@ import pytest
 from pykvctl.tasks.guarded_writer import GuardedWriter
 from pykvd.client import Client, put
 from pykvd.client.errors import RequestTooLarge
-from tests.harness import PYKVD, running
+from tests.harness import PYKVD, old_queues, running
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
 
@@ -299,12 +299,13 @@ def test_importing_an_empty_file_warns_that_it_has_no_keys(cli):
 
 
 @pytest.mark.parametrize("deleted", ["/shop/jobs/", "/shop/"])
-def test_export_and_import_warn_that_delayed_queue_jobs_will_become_available_at_once(
+def test_export_and_import_warn_that_delayed_jobs_of_old_releases_will_become_available_at_once(
     client, cli, server, deleted
 ):
-    queue = client.namespace("/shop/").queue("jobs")
-    queue.put("waiting")
-    job = f'"/shop/{queue.put("tomorrow", delay=86_400).decode()}"'
+    shop = client.namespace("/shop/")
+    queue = shop.queue("jobs")
+    shop.put(old_queues.item_key(b"jobs"), "waiting")
+    job = f'"/shop/{old_queues.put_delayed(shop, b"jobs", "tomorrow").decode()}"'
     text, err, _ = cli("export", "/shop/jobs/")
     assert err == f"Warning: the job {job} is delayed, and an import will free it at once\n"
     with_marks = cli("export", "/shop/", "--with-leased")[0]
@@ -319,3 +320,15 @@ def test_export_and_import_warn_that_delayed_queue_jobs_will_become_available_at
     assert lines[:-1] == [warning.replace("would be", "is")] * is_known
     assert lines[-1].endswith(f'adds to "/shop/jobs/" are free at once: {2 - is_known}')
     assert queue.counts().waiting == 2
+
+
+def test_an_exported_queue_is_imported_with_its_delays_and_without_a_warning(client, cli):
+    queue = client.queue("/copied/jobs")
+    queue.put_many(["running", "waiting"])
+    queue.put("tomorrow", delay=86_400)
+    with queue.claim():
+        text = cli("export", "/copied/")[0]
+    client.delete("/copied/", prefix=True)
+    assert cli("import", "-", stdin=text)[1:] == ("", 0)
+    assert queue.counts() == (2, 0, 1, 0)
+    assert {queue.get(30), queue.get(30)} == {b"running", b"waiting"}

@@ -1,35 +1,50 @@
-"""Queues work through a rolling upgrade to level 6, whose files the last release then refuses."""
+"""Queues work through a rolling upgrade and a killed leader, with workers of both releases."""
 
 import subprocess
 import sys
-import threading
-from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
-from itertools import count
+from contextlib import ExitStack
 
 import pytest
 
 import pykvd
 from pykvd.common.formats import WRITTEN_BY_NEWER
-from pykvd.common.levels import HIGHEST, Level
+from pykvd.common.levels import HIGHEST
 from tests.harness import PYKVD, wait_until
-from tests.harness.releases import LAST, released
+from tests.harness.releases import HIGHEST_LEVELS, LAST, released
 from tests.integration.cluster.cluster import clustered
+from tests.integration.daemon.processes import running
 from tests.integration.releases.mixed import level, replace
 
 pytestmark = pytest.mark.interop
+OLD_LEVEL = HIGHEST_LEVELS[LAST]
 
 WORKER = """
-import sys
+import signal, sys, threading
 import pykvd
 
-with pykvd.Client(sys.argv[2:], timeout=60) as client:
-    while not client.get("stop"):
-        try:
-            with client.queue("jobs").claim(timeout=1, attempts=3) as job:
-                client.put(b"done/%b/%b" % (job, sys.argv[1].encode()), "")
-        except TimeoutError:
-            pass
+name, *endpoints = sys.argv[1:]
+stop = threading.Event()
+signal.signal(signal.SIGTERM, lambda *_: stop.set())
+with pykvd.Client(endpoints, timeout=60) as client:
+    def handle(job):
+        client.put(b"done/%b/%b" % (job.value, name.encode()), "")
+
+    client.queue("jobs").work(handle, stop=stop, **{"concurrency": 4} if name == "new" else {})
+"""
+PRODUCER = """
+import itertools, signal, sys, threading
+import pykvd
+
+name, *endpoints = sys.argv[1:]
+stop = threading.Event()
+signal.signal(signal.SIGTERM, lambda *_: stop.set())
+with pykvd.Client(endpoints, timeout=60) as client:
+    client.queue("jobs").put("delayed", delay=3600)
+    for number in itertools.count():
+        client.queue("jobs").put(f"{name}-{number}")
+        print(f"{name}-{number}", flush=True)
+        if stop.wait(0.05) or number == 3000:
+            break
 """
 
 
@@ -45,60 +60,61 @@ def with_release(source, program, *arguments):
     return [sys.executable, "-c", start + program, *map(str, arguments)]
 
 
-def test_old_and_new_workers_do_each_job_once_through_a_rolling_upgrade_to_level_6(last):
+def test_old_and_new_workers_do_each_job_once_through_a_rolling_upgrade_and_a_killed_leader(last):
     old, source = last
-    stopping = threading.Event()
 
-    def produce(client):
-        for number in count():
-            client.queue("jobs").put(f"{number}")
-            if stopping.wait(0.03) or number == 5000:
-                return number + 1
-        return None
+    def done():
+        return [
+            (*kv.key.decode().split("/")[1:], kv.version)
+            for kv in client.range("done/", prefix=True)
+        ]
 
-    def done(client):
-        return [kv.key.split(b"/")[1:] + [kv.version] for kv in client.range("done/", prefix=True)]
-
-    def wait_for_both(client):
-        since = Counter(name for _, name, _ in done(client))
+    def wait_for_each_pair():
+        """Old jobs go to both workers, and new jobs to the new one."""
+        since = set(done())
 
         def have_worked():
-            return len(Counter(name for _, name, _ in done(client)) - since) == 2
+            pairs = {(job[:3], worker) for job, worker, _ in set(done()) - since}
+            return pairs == {("old", "old"), ("old", "new"), ("new", "new")}
 
-        wait_until(have_worked, "jobs of both workers", pause=0.2)
+        wait_until(have_worked, "jobs of both workers", 120, pause=0.2)
 
-    with clustered() as cluster:
+    def start(program):
+        return [
+            stack.enter_context(running(*with_release(each, program, name, *endpoints)))
+            for each, name in ((source, "old"), (None, "new"))
+        ]
+
+    def stop(processes):
+        for each in processes:
+            each.terminate()
+        printed = "".join(each.stdout.read() for each in processes)
+        assert [each.wait(60) for each in processes] == [0, 0]
+        return printed.split()
+
+    with clustered() as cluster, ExitStack() as stack:
         for member in cluster:
             member.kind = old
         cluster.start()
         endpoints = [member.endpoint for member in cluster]
-        wait_until(lambda: all(level(each) == Level.V0_7 for each in cluster), "the old level")
-        workers = [
-            subprocess.Popen(with_release(each, WORKER, name, *endpoints))
-            for each, name in ((source, "old"), (None, "new"))
+        client = stack.enter_context(pykvd.Client(endpoints, timeout=60))
+        wait_until(lambda: all(level(each) == OLD_LEVEL for each in cluster), "the old level")
+        workers, producers = start(WORKER), start(PRODUCER)
+        for member in cluster:
+            wait_for_each_pair()
+            assert level(member) == OLD_LEVEL
+            replace(member, PYKVD)
+        wait_until(lambda: all(level(each) == HIGHEST for each in cluster), "the new level")
+        wait_for_each_pair()
+        cluster.leader().kill()
+        wait_for_each_pair()
+        cluster.heal()
+        jobs = stop(producers)
+        wait_until(lambda: client.queue("jobs").counts() == (0, 0, 2, 0), "the last job", 120)
+        stop(workers)
+        assert sorted((job, times) for job, _, times in done()) == [
+            (job, 1) for job in sorted(jobs)
         ]
-        with pykvd.Client(endpoints, timeout=60) as client, ThreadPoolExecutor(1) as pool:
-            try:
-                client.queue("jobs").put("delayed", delay=3600)
-                producing = pool.submit(produce, client)
-                for member in cluster:
-                    wait_for_both(client)
-                    assert level(member) == Level.V0_7
-                    replace(member, PYKVD)
-                wait_until(lambda: all(level(each) == HIGHEST for each in cluster), "the level")
-                wait_for_both(client)
-                stopping.set()
-                jobs = producing.result()
-                wait_until(lambda: client.queue("jobs").counts() == (0, 0, 1, 0), "the last job")
-                client.put("stop", "")
-                assert [worker.wait(60) for worker in workers] == [0, 0]
-            finally:
-                stopping.set()
-                for worker in workers:
-                    worker.kill()
-                    worker.wait()
-            runs = sorted((int(job), times) for job, _, times in done(client))
-        assert runs == [(number, 1) for number in range(jobs)]
         cluster.wait_equal()
 
 
@@ -109,10 +125,9 @@ import pykvd
 server = pykvd.serve(pykvd.Config(backend_batch_interval="1h"), data_dir=sys.argv[1], port=None)
 client = server.__enter__().client()
 queue = client.queue("q")
-client.queue("q/dead").put("taken by the pick of level 5")
-queue.put_many(["failed", "retried", "waiting"])
+queue.put_many(["taken by a pick", "failed", "retried", "waiting"])
 queue.put("delayed", delay=3600)
-assert queue.get() == b"taken by the pick of level 5"
+assert queue.get() == b"taken by a pick"
 for options in ({"attempts": 1}, {"attempts": 3}):
     try:
         with queue.claim(**options):
@@ -127,7 +142,7 @@ def files(directory):
     return {each: each.read_bytes() for each in directory.rglob("*") if each.is_file()}
 
 
-def test_the_last_releases_queue_replays_whole_and_that_release_then_refuses_level_6(
+def test_the_last_releases_queue_replays_whole_and_that_release_then_refuses_the_new_level(
     last, tmp_path
 ):
     old, source = last
@@ -136,7 +151,6 @@ def test_the_last_releases_queue_replays_whole_and_that_release_then_refuses_lev
     with pykvd.serve(data_dir=directory, port=None) as server, server.client() as client:
         queue = client.queue("q")
         assert queue.counts() == (2, 0, 1, 1)
-        assert client.queue("q/dead").counts() == (0, 0, 0, 0)
         with (claim := queue.claim(attempts=3)) as job:
             assert (job, claim.attempt) == (b"retried", 2)
         client.maintenance.save_snapshot(snapshot)
@@ -153,5 +167,5 @@ def test_the_last_releases_queue_replays_whole_and_that_release_then_refuses_lev
     ):
         refused = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
         assert refused.returncode
-        assert f"{WRITTEN_BY_NEWER}, version 6" in refused.stderr
+        assert f"{WRITTEN_BY_NEWER}, version {HIGHEST}" in refused.stderr
         assert files(tmp_path) == before

@@ -83,6 +83,8 @@ def test_a_wrong_argument_to_any_method_is_named_in_the_error_and_never_sent(
     }
     if method.__name__ == "revert" and argument != "at":
         given["revision"] = 1
+    if method.__name__ == "result":
+        given["key"] = method.__self__.put_operation("", *[1] * ("Priority" in repr(method))).key
     for wrong in WRONG:
         before = TRANSPORT.calls
         failure = outcome(method, {**given, argument: wrong})

@@ -65,12 +65,12 @@ def test_an_exception_leaves_a_recipes_with_block_at_once_in_an_outage_and_clean
 def test_an_exception_in_a_queue_claim_block_marks_the_item_failed_even_with_slow_servers(world):
     @running(world)
     async def _(client):
-        await client.put("q/1", "")
+        await client.queue("q").put("")
         world.network.faults = Faults(latency=2)
         with pytest.raises(ZeroDivisionError):
             async with client.queue("q").claim(attempts=1):
                 raise ZeroDivisionError
-        assert world.store.keys(b"__failed/")
+        assert world.store.keys(b"q#/failed/")
 
 
 @pytest.mark.parametrize(("failure", "waits"), [(ValueError, True), (Stop, False)])
@@ -115,7 +115,7 @@ def test_a_lock_or_queue_claim_block_reraises_an_interrupt_even_if_its_own_exit_
 
     @running(world)
     async def _(client):
-        await client.put("q/1", "")
+        await client.queue("q").put("")
         lock, claim = client.lock("x"), client.queue("q").claim(retry_delay=lambda _: 1 / 0)
         with warnings.catch_warnings(record=True, action="error") as shown:
             for block, before in [

@@ -2,22 +2,16 @@
 
 import pytest
 
-from pykvd.api.v3 import idle_workers
 from pykvd.client import errors
 from pykvd.client.aio import acquisition
 from pykvd.client.core.watching import WatchPosition
 from pykvd.client.history import reverting, undoing_prefix
 from pykvd.client.locks import acquisitions, barrier, election, leading, line
 from pykvd.client.locks.contender import ContenderKey
-from pykvd.client.recipes import claim, items, job_claim, queue, rewrites
-from pykvd.client.recipes.queue_names import NameChecks
-from pykvd.client.recipes.waiting import commit
-from pykvd.client.txn import Draft, put, version
+from pykvd.client.queues import adoption, endings, getting, registration, search, upkeep
 from pykvd.common.caller_warnings import warn_caller
-from pykvd.store.apply import picking
 from tests.unit.client.simulated.member import ETCD
 from tests.unit.client.simulated.model import Run
-from tests.unit.client.simulated.recipes.queues import Queueing
 from tests.unit.client.simulated.recipes.scenario import Violation
 
 pytestmark = pytest.mark.slow
@@ -116,79 +110,50 @@ def test_simulation_catches_a_planted_bug_where_a_thread_ends_another_threads_qu
     finds(text, (Violation, RuntimeError), recipe="queue claim", **plan)
 
 
-def test_simulation_catches_a_planted_bug_losing_a_requeued_queue_item_whose_key_was_reused(
-    monkeypatch,
-):
-    def restore(self, item):
-        draft = Draft().when(version(item.key) == 0).then(put(item.key, item.value))
-        yield from commit(self.engine, draft)
-
-    monkeypatch.setattr(queue.BaseQueue, "_restore", restore)
-    monkeypatch.setattr(Queueing, "old_producers", 1)
+def test_simulation_catches_a_planted_bug_where_an_interrupted_get_loses_its_job(monkeypatch):
+    monkeypatch.setattr(getting, "_restore", lambda *_: iter(()))
     plan = {"faults": ("interrupts",), "latency": 0.2, "workers": 3, "clients": ("asyncio",) * 2}
     finds("is lost", recipe="priority get", **plan)
 
 
-@pytest.mark.parametrize("quota", ["prefix quota", "store quota"])
-def test_simulation_catches_a_planted_bug_where_claiming_a_queue_item_fails_at_a_full_quota(
-    monkeypatch, quota
-):
-    make = claim.WriteRequest
-    monkeypatch.setattr(claim, "WriteRequest", lambda pick, spare_room: make(pick=pick))
-    finds("space exceeded", errors.NoSpace, recipe="queue claim", level=5, faults=(quota,))
+def test_simulation_catches_a_planted_bug_where_claiming_a_job_fails_in_a_full_store(monkeypatch):
+    make = registration.WriteRequest
+    monkeypatch.setattr(registration, "WriteRequest", lambda take=None, **_: make(take=take))
+    finds("space exceeded", errors.NoSpace, recipe="queue claim", level=7, faults=("store quota",))
 
 
-def test_simulation_catches_a_planted_bug_where_a_leaseless_claim_key_blocks_a_queue_item(
-    monkeypatch,
-):
-    def look(self, read, deadline, **options):
-        seen = yield from sound(self, read, deadline, **options)
-        return seen._replace(free=[]) if seen.has_copies else seen
-
-    sound = items.Items._poll
-    monkeypatch.setattr(items.Items, "_poll", look)
+def test_simulation_catches_a_planted_bug_where_a_job_without_a_marker_stays(monkeypatch):
+    monkeypatch.setattr(upkeep.Survey, "has_unmarked_jobs", False)
     finds("does not finish", recipe="queue claim", level=ETCD, workers=1, faults=("meddling",))
 
 
-def test_simulation_catches_a_planted_bug_taking_a_new_job_for_progress(monkeypatch):
-    def is_same_job(self):
-        return version(self.key) > 0
-
-    monkeypatch.setattr(rewrites.ClaimedItem, "is_same_job", is_same_job)
-    finds("instead of|overwritten a new job", recipe="rewritten job")
+def test_simulation_catches_a_planted_bug_where_a_put_during_a_run_is_lost(monkeypatch):
+    monkeypatch.setattr(endings, "_not_put_again", lambda *_: [])
+    finds("never handled|overwritten a new job", recipe="named job")
 
 
-@pytest.mark.parametrize(
-    ("owner", "name", "broken", "text"),
-    [
-        (picking, "nested_folder", lambda _: b"", "gets b'nested'"),
-        (picking._Queue, "_is_hidden", lambda *_: False, "gets b'delayed'"),
-        (picking.Picker, "_refuse_holder", lambda *_: None, "deleted a lock"),
-    ],
-    ids=["nested queue", "delay", "lock"],
-)
-def test_simulation_catches_a_planted_bug_in_what_a_pick_spares(
-    monkeypatch, owner, name, broken, text
-):
-    monkeypatch.setattr(owner, name, broken)
-    monkeypatch.setattr(NameChecks, "skips", lambda *_: False)
-    finds(text, recipe="neighbours", level=6)
+def test_simulation_catches_a_planted_bug_where_a_hidden_old_item_is_adopted(monkeypatch):
+    monkeypatch.setattr(adoption, "_state", lambda *_: "waiting")
+    finds("gets b'delayed'", recipe="neighbours")
 
 
-def test_simulation_catches_a_planted_bug_where_a_free_item_wakes_no_worker(monkeypatch):
-    monkeypatch.setattr(idle_workers, "item_keys", lambda _: [])
-    finds("sleeps while", recipe="queue get", level=6, workers=1)
+def test_simulation_catches_a_planted_bug_where_a_ready_job_wakes_no_worker(monkeypatch):
+    monkeypatch.setattr(search.Search, "note", lambda *_: None)
+    finds("sleeps while", recipe="queue get", level=7, workers=1)
 
 
 def test_simulation_catches_a_planted_bug_where_a_stopped_worker_uses_an_attempt(monkeypatch):
-    monkeypatch.setattr(job_claim.JobClaim, "give_back", claim.Claim.abandon)
-    finds("has lost an attempt", recipe="work", level=6, latency=0.2)
+    def counted(marker):
+        return endings.Requeue(marker, marker.record._replace(attempts=marker.record.attempts + 1))
+
+    monkeypatch.setattr(endings, "given_back", counted)
+    finds("has lost an attempt", recipe="work", level=7, latency=0.2, faults=())
 
 
 def test_simulation_catches_a_planted_bug_where_a_queue_wait_ends_at_its_first_failed_read(
     monkeypatch,
 ):
-    monkeypatch.setattr(items, "through_outages", lambda _, request, *__: request())
+    monkeypatch.setattr(search, "through_outages", lambda _, request, *__: request())
     plan = {"faults": ("long outage",), "workers": 3}
     finds("the wait of .* ends with", recipe="queue claim", **plan)
 

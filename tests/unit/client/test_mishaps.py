@@ -121,7 +121,7 @@ def test_queue_items_stay_in_order_when_the_response_to_a_claim_request_is_lost(
 
     def losing_a_claim(endpoint, path, request, metadata, done):
         def answered(answer):
-            if world.store.keys(b"__claims/") and not lost:
+            if world.store.keys(b"q#/run/") and not lost:
                 lost.append(answer)
                 answer = CallError(Code.UNAVAILABLE, "the connection was lost")
             done(answer)
@@ -135,7 +135,7 @@ def test_queue_items_stay_in_order_when_the_response_to_a_claim_request_is_lost(
         for item in "abc":
             await queue.put(item, *[1] * (kind == "priority_queue"))
         world.network.unary = losing_a_claim
-        while world.store.keys(b"q/"):
+        while world.store.keys(b"q#/job/"):
             with suppress(Unavailable):
                 async with queue.claim() as item:
                     taken.append(item)

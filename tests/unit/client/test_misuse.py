@@ -4,20 +4,14 @@ import asyncio
 import linecache
 import warnings
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 import pytest
 
 import pykvd
 from pykvd.client import errors, nested, version
-from pykvd.client.core.identity import Extension
 from pykvd.client.locks import line
-from pykvd.client.recipes import items
-from pykvd.client.recipes.keys import new_keys, unique_key
-from pykvd.client.services.recipe_keys import queue_of
-from pykvd.pb.writes_pb2 import WriteRequest
 from tests.harness import wait_until
-from tests.unit.client.simulated.network import Faults
 from tests.unit.client.virtual_runs import at_level, running, take, work
 
 
@@ -41,105 +35,15 @@ def one_warning(text, *, at):
     assert at in linecache.getline(warning.filename, warning.lineno)
 
 
-@pytest.mark.parametrize("call", ["get", "claim"])
-@pytest.mark.parametrize("backlog", [3, pytest.param(300, marks=pytest.mark.slow)])
-def test_queue_workers_raise_name_conflict_and_spare_the_key_of_a_lock_with_the_queues_name(
-    world, call, backlog
-):
-    taken = []
-
-    async def drain(queue):
-        while True:
-            taken.append(await take(queue, call, timeout=60))
-
+def test_a_claim_gets_its_item_even_if_warnings_are_turned_into_errors(world):
     @running(world)
     async def _(client):
-        queue = client.queue("q")
-        await queue.put_many(["job"] * backlog)
-        taken.append(await take(queue, call))
-        async with client.lock("q", on_lost="raise") as lock:
-            ends = await asyncio.gather(*(drain(queue) for _ in range(5)), return_exceptions=True)
-            assert {type(each) for each in ends} == {errors.NameConflict}
-            assert lock.key.decode() in str(ends[0])
-            with pytest.raises(errors.NameConflict):
-                await queue.cancel(lock.key)
-            assert world.store.keys(b"") == [lock.key]
-
-    assert taken == [b"job"] * backlog
-
-
-@pytest.mark.parametrize("call", ["get", "claim"])
-def test_a_waiting_queue_worker_raises_name_conflict_when_a_lock_takes_the_queues_name(world, call):
-    @running(world)
-    async def _(client):
-        worker = asyncio.ensure_future(take(client.queue("q"), call))
-        await asyncio.sleep(0.5)
-        async with client.lock("q", on_lost="raise"):
-            with pytest.raises(errors.NameConflict):
-                await worker
-
-
-def test_below_level_6_queue_get_deletes_a_lock_key_at_most_once_and_raises_name_conflict(
-    monkeypatch,
-):
-    world = at_level(5)
-    # As if the lock's key came after the poll, and the member had not applied it yet.
-    monkeypatch.setattr(items, "is_holder", lambda *_: False)
-    monkeypatch.setattr(
-        items, "Extension", lambda fields: Extension(WriteRequest(pick=fields.pick))
-    )
-
-    @running(world)
-    async def _(client):
-        queue = client.queue("q")
-        for outcome, on_lost in (("has deleted", "ignore"), ("has found", "raise")):
-            await queue.put_many(["a", "b"])
-            await queue.get()
-            async with client.lock("q", on_lost=on_lost):
-                assert await queue.get() == b"b"
-                with pytest.raises(errors.NameConflict, match=outcome):
-                    await queue.get()
-
-
-@pytest.mark.parametrize("call", ["get", "claim", "clear"])
-def test_digits_in_queue_or_item_names_cause_no_false_warning_about_overlapping_queues(world, call):
-    @running(world)
-    async def _(client):
-        await client.queue("shop/12345").put("like a priority")
-        await client.put("q/https://example.org/posts/1234567890123456789", "like a time")
-        for queue in map(client.queue, ("shop/12345", "q")):
-            assert await (queue.clear() if call == "clear" else take(queue, call))
-
-
-def test_the_new_key_of_a_requeued_item_still_maps_to_its_original_queue():
-    for key in new_keys(b"q/", 1) + new_keys(b"q/00001/", 1, numbered=True):
-        assert queue_of(key) == queue_of(unique_key(key, 5)) == b"q/"
-
-
-def test_queue_items_written_by_plain_put_with_any_name_or_ttl_work_without_a_warning(world):
-    @running(world)
-    async def _(client):
-        queue = client.queue("q")
-        await client.put_many({f"q/{name}": name for name in ("1", "2a", "3", "ready")}, ttl=600)
-        assert [await take(queue, call) for call in ("get", "claim")] == [b"1", b"2a"]
-        assert (await queue.cancel("q/3"), await queue.clear()) == (True, 1)
-
-
-def test_queue_items_named_by_url_are_delivered_without_a_warning(world):
-    @running(world)
-    async def _(client):
-        await client.put_many({"q/https://example.org/a": "a", "q/https://example.org/b": "b"})
-        queue = client.queue("q")
-        assert [await take(queue, call) for call in ("get", "claim")] == [b"a", b"b"]
-
-
-def test_queue_get_returns_its_item_even_if_warnings_are_turned_into_errors(world):
-    @running(world)
-    async def _(client):
-        await client.queue("shop/q/dead").put("b")
-        await client.queue("shop/q").put("a")
+        await client.queue("q").put("a")
+        for _ in range(9):
+            await work(client.queue("q"), fails=True)
         with warnings.catch_warnings(record=True, action="error") as seen:
-            assert await client.queue("shop/q").get() == b"a"
+            async with client.queue("q").claim() as value:
+                assert value == b"a"
         assert [each.filename for each in seen] == [__file__]
 
 
@@ -285,15 +189,7 @@ def test_committing_one_queue_put_operation_in_several_transactions_enqueues_onl
         await client.txn().then(job).otherwise(job).commit()
         for _ in range(2):
             await client.txn().then(nested(client.txn().then(job))).commit()
-        assert world.store.keys(b"q/") == [job.key]
-
-
-def test_one_client_can_get_from_a_queue_by_its_full_and_its_namespaced_name(world):
-    @running(world)
-    async def _(client):
-        await client.queue("/shop/q").put_many(["a", "b"])
-        assert await client.queue("/shop/q").get() == b"a"
-        assert await client.namespace("/shop/").queue("q").get() == b"b"
+        assert world.store.keys(b"q#/job/") == [job.key]
 
 
 @pytest.mark.parametrize("thread_local", [True, False])
@@ -354,22 +250,3 @@ def test_a_lost_queue_claim_warns_at_the_line_of_its_with_statement(world):
         with one_warning("an item of 'q' was lost", at="queue.claim()"):
             async with queue.claim():
                 await queue.clear()
-
-
-def test_a_retried_queue_get_returns_its_item_although_a_lock_took_the_queues_name_meanwhile():
-    world = at_level(6)
-
-    @running(world)
-    async def _(client):
-        queue = client.queue("q")
-        await queue.put_many(["a", "b", "c"])
-        await queue.get()
-        lease = await client.lease(600)
-        world.network.faults = Faults(answer_lost=1)
-        getting = asyncio.ensure_future(queue.get())
-        await asyncio.sleep(0.5)
-        with suppress(errors.Unavailable):
-            await client.put(b"q/%x" % lease.id, "", lease=lease, timeout=0.5)
-        assert len(world.store.keys(b"q/")) == 2
-        world.network.faults = Faults()
-        assert await getting == b"b"

@@ -70,7 +70,6 @@ def test_each_recipe_simulation_check_is_skipped_in_only_a_limited_share_of_rand
         counts.append(run.counts)
     shares = {"lost items": 0.2, "delays": 0.1, "attempts": 0.1, "the limit of attempts": 0.5}
     shares["refusals of a barrier"] = 0.2
-    shares["rewrites"] = 0.35  # at a full quota
     shares["leads beside a late resign"] = 0.1
     shares["ends of waits"] = 0.5  # only failed waits count, and many of those began in a fault
     # The manual promises these only with a sound connection, and six plans in ten may break it.
@@ -89,7 +88,9 @@ def test_queue_simulation_excuses_a_missing_item_only_if_a_queue_clear_may_have_
     scenario = Getting(run)
     scenario.clears.append(Clear(since=5, until=7.5))
     values = b"lost before", b"lost meanwhile", b"cleared", b"lost later"
-    before, meanwhile, cleared, later = (KeyValue(key=b"q/" + each, value=each) for each in values)
+    before, meanwhile, cleared, later = (
+        KeyValue(key=b"q#/job/" + each, value=each) for each in values
+    )
     changes = before, before, meanwhile, cleared, meanwhile, cleared, later, later
     for revision, kv in enumerate(changes, 2):  # the second change of a key deletes it
         history.add(revision, [Change(revision, kv, deleted=history.has(kv))])

@@ -1,17 +1,15 @@
 """Correct behaviour that the model of the recipes must accept, with the events written out."""
 
 import asyncio
-from contextlib import nullcontext
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
 from pykvd.client import errors
-from pykvd.common.levels import Level
 from pykvd.pb.kv_pb2 import KeyValue
 from tests.unit.client.simulated.history import Change
 from tests.unit.client.simulated.model import PATIENCE, Run
-from tests.unit.client.simulated.recipes.queues import Item, Queueing
+from tests.unit.client.simulated.recipes.queues import Item
 from tests.unit.client.simulated.recipes.scenario import Violation
 from tests.unit.client.simulated.world import World
 from tests.unit.client.virtual_runs import running
@@ -50,65 +48,14 @@ def test_queue_simulation_accepts_a_queue_empty_error_after_a_restart_but_not_in
     run.world.run(restart())
 
 
-def test_queue_simulation_counts_a_possibly_cancelled_item_as_waiting_if_the_quota_was_full():
-    scenario = calm_run("queue claim").scenario
-    scenario._attempts, scenario.run.storm.was_full = 2, True
-    item = record_put(scenario, b"q/1", b"item")
-    scenario.items[b"item"].may_be_removed = True
-    assert scenario.waiting() == [item]
-    scenario.edited.add(item.key)  # its count of attempts may be anything
-    assert scenario.waiting() == []
-
-
-@pytest.mark.parametrize(("level", "may_pass"), [(Level.V0_7 - 1, True), (Level.V0_7, False)])
-def test_queue_simulation_lets_only_old_servers_skip_an_item_whose_claim_has_no_lease(
-    level, may_pass
-):
-    scenario = calm_run("queue get", level=level).scenario
-    record_put(scenario, b"q/1", b"item 1")
-    record_put(scenario, b"__claims/q/1")
-    second = record_put(scenario, b"q/2", b"item 2")
-    with nullcontext() if may_pass else pytest.raises(Violation, match="before"):
-        scenario.check_order(Mock(), second, second.mod_revision, second.mod_revision + 1)
-
-
 def test_queue_simulation_accepts_early_delivery_of_an_item_only_if_its_delay_key_was_edited():
     scenario, actor = calm_run("queue get").scenario, Mock()
-    record_put(scenario, b"q/1", b"item")
-    record_put(scenario, b"q/2", b"item")  # an interrupted `get` has put it back
+    job = record_put(scenario, b"q#/job/00000/" + b"1" * 34, b"item")
     scenario.items[b"item"].not_before = 3.0
     with pytest.raises(Violation, match="before its delay is over"):
         scenario.delivered(actor, b"item")
-    scenario.edited.add(scenario.hiding + b"1")
+    scenario.edited.add(job.key.replace(b"/job/", b"/delay/"))
     assert scenario.delivered(actor, b"item").workers == [actor]
-
-
-async def test_queue_simulation_records_timeouts_of_a_reused_claim_object_by_its_first_time_limit():
-    def fail_after_a_second(*_, **__):
-        run.world.scheduler.run(run.now + 1.0)
-        raise errors.Unavailable
-
-    run, actor = calm_run("queue claim", shared=True), Mock(within=fail_after_a_second)
-    for timeout in (1.0, 4.0):
-        with pytest.raises(errors.Unavailable):
-            await run.scenario.take(actor, timeout)
-    assert run.scenario._given_up == [(0.0, 1.0), (1.0, 2.0)]
-
-
-async def test_queue_simulation_accepts_an_extra_counted_attempt_only_if_a_claim_call_timed_out(
-    monkeypatch,
-):
-    monkeypatch.setattr(Queueing, "conclude", AsyncMock())
-    scenario = calm_run("queue claim").scenario
-    item = record_put(scenario, b"q/1", b"item")
-    for lease in (1, 2):
-        record_put(scenario, b"__claims/q/1", lease=lease)
-    scenario._attempts, scenario.items[b"item"].tries = 3, 1
-    scenario.check_attempt(2, 3, item)
-    with pytest.raises(Violation, match="has lost an attempt"):
-        await scenario.conclude()
-    scenario._given_up.append((0.0, 1.0))  # the first claim returns only now
-    await scenario.conclude()
 
 
 @pytest.mark.parametrize(("latency", "round_seconds"), [(0.002, 10), (0.2, 25)])

@@ -19,7 +19,7 @@ def test_a_blocking_queue_get_raises_maybe_applied_if_its_delete_response_is_los
 
     def lose_the_answer_of_a_take(endpoint, path, request, metadata, done):
         def answered(answer):
-            if len(world.store.keys(b"q/")) == 1:
+            if len(world.store.keys(b"q#/job/")) == 1 and b"first" not in request:
                 world.network.unary = send
                 answer = CallError(Code.UNAVAILABLE, "the connection was lost")
             done(answer)

@@ -149,8 +149,13 @@ def test_a_queue_claim_times_out_if_the_queue_is_empty_or_all_items_are_claimed(
 
 
 def test_a_queue_get_that_always_loses_the_race_for_an_item_times_out(server):
-    with Client(transport=Etcd(server, {}, lambda txn: txn.compare)) as db:
-        db.put("lost/item", "")
+    def is_take(txn):
+        return txn.success[0].HasField("request_txn")
+
+    marker = {"key": b"lost#/ready/1", "mod_revision": 1}
+    refusal = [{"response_txn": {}}, {"response_range": {"kvs": [marker]}}]
+    with Client(transport=Etcd(server, {"succeeded": True, "responses": refusal}, is_take)) as db:
+        db.queue("lost").put("")
         with pytest.raises(TimeoutError, match="others were faster"):
             db.queue("lost").get(timeout=0.05)
 
@@ -162,7 +167,7 @@ def test_finishing_a_queue_claim_raises_and_keeps_the_item_if_its_deletion_is_de
         db.queue("unfinished").put("job")
         with pytest.raises(errors.PermissionDenied), db.queue("unfinished").claim():
             transport.matches = lambda _: True
-        assert db.count("unfinished/", prefix=True) == 1
+        assert db.count("unfinished#/job/", prefix=True) == 1
 
 
 def test_a_closed_transport_does_not_dial():

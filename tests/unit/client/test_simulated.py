@@ -357,7 +357,7 @@ def test_every_queue_item_is_processed_although_workers_die_mid_job(world: World
                 await asyncio.wait(tasks)
                 await worker.close()
             assert set(done) == set(items)
-            assert world.store.keys(b"__claims/") == []
+            assert world.store.keys(b"q#/run/") == []
 
     world.run(run())
 

@@ -6,9 +6,8 @@ from unittest.mock import patch
 
 import pytest
 
-from pykvd.client import EtcdError, LeaseLost, put
+from pykvd.client import EtcdError, LeaseLost
 from pykvd.client.errors import ElectionNotLeader
-from pykvd.client.recipes import items
 from pykvd.common import clocks
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.world import World
@@ -44,9 +43,9 @@ def test_an_uncontended_lock_cycle_costs_two_writes_and_a_queue_job_costs_three(
                 await client.queue("q").put("")
             for _ in range(backlog):
                 await work(client.queue("q"), attempts=3)
-            assert (world.store.writes, len(world.store.reads)) == (3 * backlog, 2)
+            assert world.store.writes == 3 * backlog
         assert not world.store.leases
-        assert not world.store.keys(b"_")
+        assert not world.store.keys(b"")
 
 
 def test_a_delayed_lock_request_writes_nothing_after_its_caller_was_cancelled():
@@ -177,7 +176,7 @@ def test_a_queue_item_is_marked_failed_after_its_workers_die_on_every_allowed_at
         with pytest.raises(TimeoutError):
             await work(queue, attempts=2, timeout=10)
         assert [item.value for item in await queue.failed()] == [b"deadly"]
-        assert not world.store.keys(b"__claims/")
+        assert not world.store.keys(b"q#/run/")
         assert not world.store.leases
 
 
@@ -189,11 +188,11 @@ def test_a_worker_that_lost_its_queue_claim_does_not_delete_the_next_workers_cla
         await queue.put("a")
         with suppress(ZeroDivisionError):
             async with queue.claim(attempts=1, on_lost="ignore"):
-                await client.delete("__claims/", prefix=True)
+                await client.delete("q#/worker/", prefix=True)
                 await queue.claim().__aenter__()
                 if fails:
                     raise ZeroDivisionError
-        assert (len(world.store.keys(b"__")), len(world.store.keys(b"q/"))) == (1, fails)
+        assert await queue.counts() == (0, fails, 0, 0)
 
 
 def test_a_new_queue_item_inherits_no_attempt_count_from_an_earlier_item_with_the_same_key(world):
@@ -207,22 +206,6 @@ def test_a_new_queue_item_inherits_no_attempt_count_from_an_earlier_item_with_th
             await queue.put(item, 1)
             assert [await work(queue, fails=True, attempts=2) for _ in range(2)] == [item] * 2
         assert len(await queue.failed()) == 2
-
-
-def test_a_queue_backlog_is_delivered_in_put_order_with_few_sorted_reads(world, monkeypatch):
-    monkeypatch.setattr(items, "WINDOW", 20)
-    names = [b"%02d" % number for number in world.rng.sample(range(60), 60)]
-    groups = [sorted(names[at : at + 3]) for at in range(0, 60, 3)]
-
-    @running(world)
-    async def _(client):
-        for group in groups:
-            await client.txn().then(*(put(b"q/" + name, name) for name in group[::-1])).commit()
-        queue = client.queue("q")
-        for group in groups:
-            assert [await queue.get(), await work(queue), await work(queue)] == group
-        spans = [(read.key, read.range_end) for read in world.store.reads if read.sort_target]
-        assert spans.count((b"q/", b"q0")) <= 3
 
 
 def test_idle_queue_workers_write_nothing_and_contention_adds_few_writes(world):
@@ -244,7 +227,7 @@ def test_idle_queue_workers_write_nothing_and_contention_adds_few_writes(world):
             await asyncio.sleep(0.7)
         assert world.store.writes < 60 * each * 1.8
         world.store.writes = 100
-        await client.txn().then(*(put(f"q/{number}", "") for number in range(100))).commit()
+        await client.queue("q").put_many([""] * 100)
         await workers
         assert world.store.writes < 100 * each * 1.1
         assert len(done) == 160
@@ -255,7 +238,7 @@ def test_on_a_bad_network_each_queue_item_is_completed_or_marked_failed(make_wor
     world, runs = make_world(seed), []
 
     async def worker(queue):
-        while world.store.keys(b"q/"):
+        while world.store.keys(b"q#/job/"):
             with suppress(EtcdError, TimeoutError, ZeroDivisionError):
                 async with queue.claim(timeout=5, ttl=5, attempts=3, retry_delay=2) as item:
                     runs.append(int(item))
@@ -274,7 +257,7 @@ def test_on_a_bad_network_each_queue_item_is_completed_or_marked_failed(make_wor
         assert len(aside) == len(set(aside))
         assert {*aside, *(number for number in runs if number % 2)} == set(range(8))
         assert max(map(runs.count, runs)) <= 3
-        assert not world.store.keys(b"__claims/")
+        assert not world.store.keys(b"q#/run/")
 
 
 def test_queues_and_double_barriers_work_while_the_wall_clock_is_frozen(world):

@@ -113,7 +113,7 @@ class World:
             patch.setattr(clocks, "monotonic", clock)
             patch.setattr(clocks, "time_ns", self.time_ns)
             # Rare polls, so that a lost wake-up of an idle worker shows as a long wait.
-            patch.setattr("pykvd.client.recipes.items.IDLE_PAUSE", 10.0)
+            patch.setattr("pykvd.client.queues.search.IDLE_PAUSE", 10.0)
             for module in (os, platforms):
                 patch.setattr(module, "urandom", self.rng.randbytes)
             patch.setattr(keys, "_made", itertools.count())

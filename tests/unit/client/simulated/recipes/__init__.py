@@ -9,7 +9,7 @@ from tests.unit.client.simulated.recipes import (
     queues,
     schedules,
     standing,
-    turns,
+    working,
     writes,
 )
 
@@ -31,9 +31,9 @@ SCENARIOS = {
     "batch": writes.Batching,
     "undo": writes.Undoing,
     "semaphore": locks.Limiting,
-    "rewritten job": writes.Rewriting,
+    "named job": working.Naming,
     "neighbours": neighbours.Neighbouring,
-    "work": turns.Working,
+    "work": working.Working,
     "schedule": schedules.Scheduling,
     "settings": following.Configuring,
 }

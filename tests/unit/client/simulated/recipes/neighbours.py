@@ -1,11 +1,11 @@
-"""A queue spares what lies below its name and is not a free item of its own."""
+"""A queue adopts the free items of earlier releases, and spares all else under its name."""
 
 import asyncio
 from contextlib import suppress
 from functools import partial
 
-from pykvd.client import errors
-from pykvd.common.levels import Level
+from pykvd.client import errors, put
+from tests.harness import old_queues
 from tests.unit.client.simulated.recipes.scenario import require
 from tests.unit.client.simulated.recipes.writes import Writing
 
@@ -13,47 +13,67 @@ DELAY = 20
 
 
 class Neighbouring(Writing):
-    """Each round has a queue with a nested queue, a delay under another spelling, and a lock."""
+    """Each round has a queue with old items, an old worker, nested queues, data and a lock."""
 
     method = "queue"
     ways = ("with",)
     pause = 4.0
     needs_namespace = True
 
-    async def round(self, actor):
-        name = b"q" + self.new_value()
-        spellings = self.make(actor, name), actor.program.whole.queue(self.base + name)
-        producer, worker = self.rng.sample(spellings, 2)
-        due = self.run.now + DELAY
-        await actor.do(partial(producer.put, "delayed", delay=DELAY))
-        await actor.do(partial(producer.put_many, ["free"] * self.rng.choice([1, 3])))
-        nested = await actor.do(partial(self.make(actor, name + b"/dead").put, "nested"))
-        if self.plan.level >= Level.V0_15 and self.rng.random() < 0.5:
-            await actor.gather(
-                partial(self._drain, actor.program.actor(), worker, due),
-                partial(self._lock, actor, name),
-            )
-        else:
-            await self._drain(actor, worker, due)
-            counts = await actor.do(worker.counts)
-            total = counts.waiting + counts.claimed + counts.delayed
-            if not self.plan.has_outages and "interrupts" not in self.plan.faults:
-                require(total == 1 or self.run.now >= due, f"{name} counts {counts}")
-        with suppress(errors.NameConflict):  # the lock's release may still be on its way
-            await actor.do(worker.clear)
-        require(self.history.now(self.base + nested), f"{name} has removed a nested queue's item")
+    def __init__(self, run):
+        super().__init__(run)
+        self.ttl = min(self.ttl, 6)
 
-    async def _drain(self, actor, queue, due):
+    async def round(self, actor):
+        client = actor.client
+        name = b"q" + self.new_value()
+        # The old keys are in the namespace, which the worker may lack.
+        queue = self.rng.choice([client.queue(name), actor.program.whole.queue(self.base + name)])
+        due = self.run.now + DELAY
+        lease = await actor.do(partial(client.lease, DELAY))
+        free = [old_queues.item_key(name) for _ in range(self.rng.choice([1, 3]))]
+        spared = [old_queues.item_key(name + b"/old"), name + b"/data"]
+        writes = [put(key, key) for key in free + spared]
+        writes += old_queues.delayed(old_queues.item_key(name), "delayed", lease)
+        await actor.do(client.txn().then(*writes).commit)
+        spared.append(await actor.do(partial(client.queue(name + b"/new").put, "nested")))
+        taken, claimed, _ = await actor.gather(
+            partial(self._drain, actor.program.actor(), queue, free, due),
+            partial(self._claim_as_before, actor, self.rng.choice(free), lease),
+            partial(self._lock, actor, name),
+        )
+        if self.run.now < due:
+            require(claimed not in taken, f"{claimed} goes to an old and to a new worker")
+        if not (
+            self.plan.has_outages or "interrupts" in self.plan.faults or self.run.storm.was_full
+        ):
+            require(taken == [key for key in free if key != claimed], f"{name} gives {taken}")
+        await actor.do(queue.clear)
+        for key in spared:
+            require(self.history.now(self.base + key), f"{name} has removed {key}")
+
+    async def rush(self, actor):
+        """Rounds share nothing, so a burst of them would show nothing."""
+
+    async def _drain(self, actor, queue, free, due):
+        taken = []
+
         async def check(value):
             is_due = value == b"delayed" and self.run.now >= due
-            require(value == b"free" or is_due, f"{actor.name} gets {value}")
+            require(value in free or is_due, f"{actor.name} gets {value}")
+            taken.extend([value] * (not is_due))
 
-        with suppress(errors.QueueEmpty, errors.NameConflict):
+        with suppress(errors.QueueEmpty):
             while True:
                 if self.rng.random() < 0.5:
                     await check(await actor.do(partial(queue.get, blocking=False)))
                 else:
                     await actor.within(queue.claim(blocking=False, ttl=self.ttl), check)
+        return taken
+
+    async def _claim_as_before(self, actor, key, lease):
+        await actor.sleep(self.rng.uniform(0, 20 * self.plan.latency))
+        return key if await actor.do(old_queues.claiming(actor.client, key, lease).commit) else None
 
     async def _lock(self, actor, name):
         await actor.sleep(self.rng.uniform(0, 10 * self.plan.latency))
@@ -68,10 +88,7 @@ class Neighbouring(Writing):
             finally:
                 await actor.do(lock.release)
 
-    def has_cause(self, warning):
-        return "a queue with a longer name" in warning
-
     async def conclude(self):
         while any(kv.lease for kv in self.history.now()):  # noqa: ASYNC110 - delays end
             await asyncio.sleep(1)
-        await asyncio.sleep(DELAY + 5)  # against etcd, a lease outlives its keys
+        await asyncio.sleep(DELAY + 5)  # a lease outlives its keys

@@ -1,22 +1,44 @@
-"""Queues: every item is finished, waiting or set aside, and items come in their order."""
+"""Queues: every job is finished, waiting or a dead letter, and jobs come in their order."""
 
 import math
+from collections import Counter
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
 
-from pykvd.client import errors, mod_revision, put
+from pykvd.client import errors, put
 from pykvd.common.levels import Level
 from tests.unit.client.simulated.actors import GaveUp
-from tests.unit.client.simulated.member import ETCD
 from tests.unit.client.simulated.plan import BARE
 from tests.unit.client.simulated.recipes.scenario import Scenario, require
 from tests.unit.client.simulated.storm import LATEST
 
 NEAR = 10.0
-"""Seconds around a take in which a fault of the connection may lose the item of a `get`."""
+"""Seconds around a take in which a fault of the connection may lose the job of a `get`."""
+ID_BYTES = 40
+MARKERS = b"ready/", b"due/", b"run/"
+
+
+def id_of(kv):
+    return kv.key[-ID_BYTES:]
+
+
+def require_one_marker_each(history, folder, *, is_excused=lambda _: False):
+    """At each revision, each job of the queue in `folder` has one marker, and each marker a job."""
+    jobs, markers = Counter(), Counter()
+    for revision, changes in groupby(history, lambda change: change.kv.mod_revision):
+        ids = set()
+        for _, kv, deleted in changes:
+            place = kv.key.removeprefix(folder)
+            if kv.key.startswith(folder) and place.startswith((b"job/", *MARKERS)):
+                counter = jobs if place.startswith(b"job/") else markers
+                counter[id_of(kv)] += -1 if deleted else kv.version == 1
+                ids.add(id_of(kv))
+        for each in ids:
+            is_right = jobs[each] == markers[each] or is_excused(each)
+            require(is_right, f"{each} has {markers[each]} markers at revision {revision}")
 
 
 @dataclass
@@ -49,33 +71,28 @@ class Clear:
 
 
 class Queueing(Scenario):
-    """One worker of each program puts items, each with a value of its own."""
+    """One worker of each program puts jobs, each with a value of its own."""
 
     method = "queue"
     frees_room = True
-    hidden_by = b"__claims/"
-    old_producers = 0.4
-    """The share of priority queues whose producers reuse keys."""
 
     def __init__(self, run):
         super().__init__(run)
-        self.prefix, self.hiding = self.base + b"q/", self.base + self.hidden_by + b"q/"
+        self.folder = self.base + b"q#/"
         self.by_priority = self.method == "priority_queue"
-        self._reuses_keys = (
-            self.by_priority and self.base and self.rng.random() < self.old_producers
-        )
-        self._is_supervised = bool(self.base) and self.rng.random() < 0.4
+        self._is_supervised = self.rng.random() < 0.4
         self.has_losses |= self._is_supervised
         self.clears = []
         self.items = {}
-        self.has_copies = False
-        """Whether there were claims without a lease."""
 
     def queue(self, actor):
         return self.kept(actor, partial(self.make, actor, "q"))
 
     def roles(self):
         return [self._produce, *super().roles(), *[self._supervise] * self._is_supervised]
+
+    def at(self, revision, *places):
+        return [kv for each in places for kv in self.history.at(revision, self.folder + each)]
 
     async def prepare(self, actor):
         for _ in range(self.rng.choice([0, 3, 12])):
@@ -87,22 +104,23 @@ class Queueing(Scenario):
         for _ in range(self.rng.randint(1, 3)):
             await self._put(actor, actor.call)
 
+    def not_before(self, delay):
+        """A client knows the member's clock only up to the time that a response takes."""
+        return self.run.now + delay - 2 * self.plan.latency - LATEST * self.plan.has_outages
+
     async def _put(self, actor, call):
         how = self.rng.choice(["put"] * 4 + ["put_many", "put_operation"])
         priority = self.rng.randrange(3) * self.by_priority
-        delay = self.rng.choice([0] * 7 + [3]) if self.base else 0
+        delay = self.rng.choice([0] * 7 + [3])
         items = {}
         for _ in range(self.rng.randint(2, 4) if how == "put_many" else 1):
             value = b"item %d" % len(self.items)
-            items[value] = Item(priority, self.history.revision, self.run.now + delay)
+            items[value] = Item(priority, self.history.revision, self.not_before(delay))
             self.items[value] = items[value]
         add = getattr(self.queue(actor), how)
         given = list(items) if how == "put_many" else value
         add = partial(add, given, *[priority] * self.by_priority, delay=delay)
         try:
-            if self._reuses_keys and how == "put" and not delay and self.run.is_stormy:
-                items[value].is_put = await self._put_as_before(actor, value, priority)
-                return
             if how == "put_operation":
                 await call(actor.client.txn().then(operation := add(), put("order", value)).commit)
                 keys = [operation.key]
@@ -124,14 +142,21 @@ class Queueing(Scenario):
         since = self.history.revision
         waiting, claimed, delayed, failed = await actor.call(self.queue(actor).counts)
         true = map(self._counts_at, range(since, self.history.revision + 1))
-        require((waiting, claimed + delayed, failed) in true, "the counts are no revision's")
+        is_true = (waiting + delayed, claimed, failed) in true
+        require(is_true or self.edited, "the counts are no revision's")
 
     def _counts_at(self, revision):
-        claims = self.base + b"__claims/q/"
-        taken = {kv.key[len(claims) :] for kv in self.history.at(revision, claims) if kv.lease}
-        names = {kv.key[len(self.prefix) :] for kv in self.history.at(revision, self.prefix)}
-        failed = self.history.at(revision, self.base + b"__failed/q/")
-        return len(names - taken), len(names & taken), len(failed)
+        claimed = sum(bool(self.worker_of(kv, revision)) for kv in self.at(revision, b"run/"))
+        jobs, failed = (len(self.at(revision, each)) for each in (b"job/", b"failed/"))
+        return jobs - claimed, claimed, failed
+
+    def worker_key(self, marker):
+        return self.folder + b"worker/" + marker.key.split(b"/")[-3]
+
+    def worker_of(self, marker, revision):
+        """The key of the worker that has a run marker, if it has its lease."""
+        found = self.history.at(revision, self.worker_key(marker))
+        return next((kv for kv in found if kv.lease), None)
 
     async def _cancel(self, actor):
         if known := [value for value, item in self.items.items() if item.key][-5:]:
@@ -145,7 +170,7 @@ class Queueing(Scenario):
                 require(not self.is_taken(value), f"{value} is taken, and was said to be waiting")
 
     async def _clear(self, actor):
-        items = self.waiting()
+        jobs = self.at(self.history.revision, b"job/")
         self.clears.append(clear := Clear(self.history.revision))
         try:
             await actor.call(self.queue(actor).clear)
@@ -153,16 +178,7 @@ class Queueing(Scenario):
             clear.until = self.run.now + NEAR + LATEST  # its last attempt may arrive late
         if not self.run.troubled(actor):
             clear.until = self.run.now
-        require(not any(map(self.history.has, items)), "the queue is cleared, and items stay")
-
-    async def _put_as_before(self, actor, value, priority):
-        """As etcd's recipe, and ours up to 0.7.0: the keys of a priority are used again."""
-        lane, options = b"q/%05d" % priority, {"prefix": True, "descending": True, "limit": 1}
-        found = await actor.do(partial(actor.client.range, lane, **options))
-        number = int(found[0].key.rpartition(b"/")[2]) + 1 if found.kvs else 0
-        txn = actor.client.txn().when(mod_revision(b"__" + lane) < found.revision + 1)
-        txn.then(put(b"__" + lane, ""), put(b"%b/%016d" % (lane, number), value))
-        return (await actor.do(txn.commit)).succeeded
+        require(not any(map(self.history.has, jobs)), "the queue is cleared, and jobs stay")
 
     async def finish(self, actor, role):
         while role == self.round and self.waiting():
@@ -187,37 +203,33 @@ class Queueing(Scenario):
         """Whether the next take is `blocking`."""
         return self.rng.random() < 0.85
 
-    def hides(self, kv):
-        """Whether a key below `hiding` rightly keeps its item from workers."""
-        # Below level 5 the server counts it, and its item comes when no other is free.
-        return bool(kv.lease) or self.plan.level < Level.V0_7
-
     def waiting(self):
-        return self.history.now(self.prefix)
+        """The keys that workers have yet to remove."""
+        return self.at(self.history.revision, b"job/", *MARKERS)
 
     def backlog(self):
-        return len(self.waiting())
+        return len(self.at(self.history.revision, b"job/"))
 
     def puts_of(self, value):
-        """The keys that an item has had in the queue."""
-        puts = [kv for kv in self.history.puts[value] if kv.key.startswith(self.prefix)]
+        """A job's key, once for each time that it was created."""
+        puts = [kv for kv in self.history.puts[value] if kv.key.startswith(self.folder + b"job/")]
         return [next(same) for _, same in groupby(puts, attrgetter("create_revision"))]
 
     def editable(self):
         return [kv for kv in super().editable() if not self.keeps(kv)]
 
     def is_edited(self, kv):
-        """Whether an item may be cancelled, or the operator has changed one of its keys."""
-        return self.may_be_removed(kv) or self.is_meddled_with(kv)
+        """Whether a job may be cancelled, or the operator has changed one of its keys."""
+        return self.may_be_removed(kv) or self.is_meddled_with(id_of(kv))
 
-    def is_meddled_with(self, kv):
-        return any(key.endswith(kv.key[len(self.prefix) - 1 :]) for key in self.edited)
+    def is_meddled_with(self, job_id):
+        return any(key.endswith(job_id) for key in self.edited)
 
     def may_be_removed(self, kv):
         return self.items[kv.value].may_be_removed or self.may_be_cleared(kv.value)
 
     def may_be_cleared(self, value):
-        """Whether a revision during a `clear` has removed the item, and left no other."""
+        """Whether a revision during a `clear` has removed the job, and left no other."""
         return any(
             value in self._values_at(revision - 1) and not self._values_at(revision)
             for clear in self.clears
@@ -225,8 +237,7 @@ class Queueing(Scenario):
         )
 
     def _values_at(self, revision):
-        prefixes = self.prefix, self.base + b"__failed/q/"
-        return {kv.value for each in prefixes for kv in self.history.at(revision, each)}
+        return {kv.value.rpartition(b"\n")[2] for kv in self.at(revision, b"job/", b"failed/")}
 
     def check_empty(self, actor, error):
         """QueueEmpty needs a recent answer."""
@@ -236,9 +247,9 @@ class Queueing(Scenario):
             require(not is_down, f"{actor.name} takes an outage for an empty queue")
 
     def check_awake(self, actor, began):
-        """No item has stayed free for long during a wait that has just ended."""
-        if self.plan.level < Level.V0_15 or self.run.storm.was_full:
-            return  # a worker may lose every race, or find no room for its claim
+        """No job has stayed free for long during a wait that has just ended."""
+        if self.plan.level < Level.V0_16 or self.run.storm.was_full:
+            return  # a worker may lose every race, or find no room for its key
         longest = 2.5 + 20 * self.plan.latency
         if self.run.now - began <= longest or self.run.troubled(actor):
             return
@@ -253,10 +264,8 @@ class Queueing(Scenario):
                 free_since = {key: free_since.get(key, time) for key in self._free_at(revision)}
 
     def _free_at(self, revision):
-        delays = self.base + b"__delays/q/"
-        hiding = self.history.at(revision, self.hiding) + self.history.at(revision, delays)
-        hidden = {self.prefix + kv.key[len(delays) :] for kv in hiding if kv.lease}
-        return {kv.key for kv in self.history.at(revision, self.prefix)} - hidden
+        gone = [kv for kv in self.at(revision, b"run/") if not self.worker_of(kv, revision)]
+        return {kv.key for kv in self.at(revision, b"ready/") + gone}
 
     def delivered(self, actor, value):
         actor.note(f"gets {value}")
@@ -267,42 +276,28 @@ class Queueing(Scenario):
         item.workers.append(actor)
         return item
 
-    def check_order(self, actor, kv, since, taken):
-        """No item that belongs before `kv` was free from the call at `since` until its take."""
-        if self.plan.level >= Level.V0_7 or (self.plan.level > ETCD and not self.has_copies):
-            since = taken - 1  # the server picks
-        kv, passed = self.history.at(taken - 1, kv.key)[0], None
-        for revision in range(min(since, taken - 1), taken):
-            hiding = filter(self.hides, self.history.at(revision, self.hiding))
-            hidden = {each.key[len(self.hiding) :] for each in hiding}
-            if self.plan.level >= Level.V0_15:  # an operator may have deleted a delay's claim
-                delays = self.history.at(revision, self.base + b"__delays/q/")
-                hidden |= {each.key[len(self.hiding) :] for each in delays if each.lease}
-            free = {
-                (each.value, each.mod_revision)
-                for each in self.history.at(revision, self.prefix)
-                if each.key[len(self.prefix) :] not in hidden and self._is_before(each, kv)
-            }
-            passed = free if passed is None else passed & free
-        require(not passed, f"{actor.name} gets {kv.value} before {sorted(passed)}")
+    def check_order(self, actor, kv, taken):
+        """No job that belongs before `kv` was ready just before the revision that took it."""
+        ready = {id_of(each) for each in self.at(taken - 1, b"ready/")}
+        others = [each for each in self.at(taken - 1, b"job/") if id_of(each) in ready]
+        passed = [each.value for each in others if self._is_before(each.value, kv.value)]
+        require(not passed, f"{actor.name} gets {kv.value} before {passed}")
 
     def _is_before(self, one, other):
-        first, second = self.items[one.value].priority, self.items[other.value].priority
-        if first != second:
-            return first < second
-        if self.by_priority and len(self.puts_of(one.value) + self.puts_of(other.value)) > 2:
-            return False  # an item that `get` gives back may be anywhere among its priority
-        if one.mod_revision == other.mod_revision:  # of one `put_many`
-            return int(one.value.split()[1]) < int(other.value.split()[1])
-        if self.by_priority:  # of puts that overlap, either may be first
-            return one.create_revision <= self.items[other.value].since
-        return one.mod_revision < other.mod_revision
+        first, second = self.items[one], self.items[other]
+        if first.priority != second.priority:
+            return first.priority < second.priority
+        created = [self.puts_of(each)[0].create_revision for each in (one, other)]
+        if created[0] == created[1]:  # of one `put_many`
+            return int(one.split()[1]) < int(other.split()[1])
+        return created[0] <= second.since  # of puts that overlap, either may be first
 
     async def drain(self, actor):
         await self.finish(actor, self.round)
 
     async def conclude(self):
         await (actor := self.run.programs[0].actor()).start(self.drain(actor))
+        require_one_marker_each(self.history, self.folder, is_excused=self.is_meddled_with)
         for value, item in self.items.items():
             keys = self.puts_of(value)
             require(item.is_put in (None, bool(keys)), f"the put of {value} has told an untruth")
@@ -317,7 +312,9 @@ class Queueing(Scenario):
         return kv.key == self.base + b"order"
 
     def keeps(self, kv):
-        return self._is_order(kv) or kv.key.startswith(self.base + b"__q/")  # of older producers
+        # Nothing leads to the time of a delay whose job and marker an operator has deleted.
+        is_time = kv.key.startswith(self.folder + b"delay/") and self.is_meddled_with(id_of(kv))
+        return self._is_order(kv) or is_time
 
 
 class Getting(Queueing):
@@ -326,10 +323,10 @@ class Getting(Queueing):
     def __init__(self, run):
         super().__init__(run)
         self._calls = []
-        """Of `get`, without an item: the actor, and the times of the call and of its end."""
+        """Of `get`, without a job: the actor, and the times of the call and of its end."""
 
     async def take(self, actor, timeout):  # noqa: ASYNC109
-        since, began = self.history.revision, self.run.now
+        began = self.run.now
         try:
             get = partial(self.queue(actor).get, timeout, blocking=self.waits())
             value = await actor.call(get, limit=None if timeout else self.limit(5) or 5)
@@ -344,7 +341,7 @@ class Getting(Queueing):
         require(len(item.workers) == 1, f"{value} is delivered twice")
         require(not item.is_cancelled, f"{value} is delivered, although cancelled")
         require(taken := self.history.end_of(kv), f"{value} is delivered and stays")
-        self.check_order(actor, kv, since, taken)
+        self.check_order(actor, kv, taken)
 
     def is_taken(self, value):
         return bool(self.items[value].workers)

@@ -1,4 +1,4 @@
-"""Conditional writes, batches, rewritten items, undo, revert: each says truly what it has done."""
+"""Conditional writes, batches, undo, revert: each says truly what it has done."""
 
 import asyncio
 from contextlib import suppress
@@ -6,8 +6,7 @@ from functools import partial
 from itertools import count, pairwise
 
 from pykvd.client import errors
-from tests.unit.client.simulated.plan import BARE, BLOCKS
-from tests.unit.client.simulated.recipes.claims import WorkFailed
+from tests.unit.client.simulated.plan import BARE
 from tests.unit.client.simulated.recipes.scenario import Scenario, require
 
 TTL = 3
@@ -110,123 +109,6 @@ class Batching(Writing):
             seen = {kv.value for kv in found.values()}
             states = [{kv.value for kv in state} for state in self.history.since(since, self.base)]
             require(seen in states, f"{actor.name} has read keys of several revisions")
-
-
-class Rewriting(Writing):
-    """A write to a claimed item is a new job, is progress, or is refused, as the manual says.
-
-    Each round has a queue with one item, which two clients take turns to claim and to write.
-    """
-
-    method = "queue"
-    ways = BLOCKS
-    pause = 4.0
-    needs_namespace = True
-
-    def __init__(self, run):
-        super().__init__(run)
-        self._second_clients = {}
-
-    async def prepare(self, actor):
-        program, world = actor.program, self.run.world
-        make = world.blocking_client if program.is_blocking else world.client
-        options = {"wait_for_server": True, **self.run.login("app")}
-        self._second_clients[program] = make(program.number, **options)
-
-    async def round(self, actor):
-        clients = actor.client, self.run.view_of(self._second_clients[actor.program])
-        mode = self.rng.choice(["auto", "auto", "auto", "deliver", "progress"])
-        item = _Item(self.new_value(), mode)
-        if self.rng.random() < 0.5:
-            await actor.do(partial(actor.client.put, item.key, item.value))
-        else:
-            item.key = await actor.do(partial(self.make(actor, item.queue).put, item.value))
-        while item.value:
-            began = self.run.now
-            await self._claim(actor, item, *self.rng.sample(clients, 2))
-            # A block that fails hides the errors of its end.
-            is_unknown = item.has_failed and self.run.troubled(actor, began)
-            if self.skips("rewrites", excused=is_unknown or self.run.storm.was_full):
-                return
-            stored = [kv.value for kv in self.history.now(self.base + item.key)] or [None]
-            require(stored == [item.value], f"{item.key} has {stored} instead of {item.value}")
-        failed = self.history.now(self.base + b"__failed/" + item.key)
-        require([kv.value for kv in failed] == item.aside, f"{item.key} is set aside wrongly")
-
-    async def _claim(self, actor, item, worker, other):
-        async def job(value):
-            require(value == item.value, f"{actor.name} gets {value} instead of {item.value}")
-            item.begin_claim(fails=self.rng.random() < 0.3)
-            writers = [None, None, worker, other, other]
-            for writer in self.rng.choices(writers, k=self.rng.choice([0, 1, 1, 2, 3])):
-                if writer is None:
-                    await self._save_progress(actor, item, claim)
-                else:
-                    await self._put(actor, item, writer, is_own=writer is worker)
-            if item.has_failed:
-                raise WorkFailed
-
-        options = {"ttl": self.ttl, "on_lost": "raise", "on_rewrite": item.mode}
-        claim = worker.queue(item.queue).claim(timeout=20, **options)
-        has_raised = False
-        try:
-            await actor.within(claim, job)
-        except WorkFailed:
-            pass
-        except RuntimeError:
-            has_raised = True
-        item.end_claim()
-        is_due = bool(item.aside) and not item.has_failed
-        if not self.run.storm.was_full:
-            require(has_raised == is_due, f"the block of {item.key} raises: {has_raised}")
-
-    async def _save_progress(self, actor, item, claim):
-        if await actor.do(partial(claim.progress, value := self.new_value())):
-            require(not item.has_new_job, f"progress has overwritten a new job in {item.key}")
-            item.value = value
-        else:
-            require(item.has_new_job or self.has_losses, f"progress in {item.key} is refused")
-
-    async def _put(self, actor, item, writer, *, is_own):
-        try:
-            await actor.do(partial(writer.put, item.key, value := self.new_value()))
-        except RuntimeError:
-            require(is_own and item.mode == "auto", f"a put of {item.key} is refused")
-            self.told([value], written=False)
-            item.has_own_put = True
-        else:
-            require(not is_own or item.mode != "auto", f"the job of {item.key} repeats itself")
-            item.value = value
-            item.has_new_job = item.mode != "progress"
-
-    def has_cause(self, warning):
-        return "times, and will" in warning
-
-    async def conclude(self):
-        for program, client in self._second_clients.items():
-            await (actor := program.actor()).start(actor.do(client.close))
-
-
-class _Item:
-    """What the manual says of an item after each claim; `value` is None once it has left."""
-
-    def __init__(self, value, mode):
-        self.value, self.mode = value, mode
-        self.queue, self.key = b"q" + value, b"q%b/doc" % value
-        self.aside = []
-        """Its value, once it is set aside."""
-        self._repeats = 0
-
-    def begin_claim(self, *, fails):
-        self.has_failed = fails
-        self.has_new_job = self.has_own_put = False
-
-    def end_claim(self):
-        self._repeats = self._repeats + 1 if self.has_new_job and self.mode == "auto" else 0
-        if self._repeats == 10 or (self.has_own_put and not self.has_new_job):
-            self.aside = [self.value]
-        if self.aside or not (self.has_new_job or self.has_failed):
-            self.value = None
 
 
 class Undoing(Writing):

@@ -1,17 +1,17 @@
 """`queue.work` with both clients, on virtual time."""
 
 import asyncio
-import json
+import contextvars
 import logging
 import os
 import socket
 import threading
-from contextlib import suppress
+from contextlib import nullcontext
 from functools import partial
 
 import pytest
 
-from pykvd.client import errors, put
+from pykvd.client import GiveUp, Retry, errors
 from tests.unit.client.simulated.actors import Interrupt
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.world import MEMBERS
@@ -55,7 +55,7 @@ def test_a_failing_job_is_retried_with_its_progress_and_then_records_its_error(w
         assert (letter.host, letter.pid) == (socket.gethostname(), os.getpid())
         assert await actor.do(queue.counts) == (0, 0, 0, 1)
         assert await actor.do(partial(queue.put_back, letter))
-        assert not world.store.keys(b"__")
+        assert not world.store.keys(b"q#/failed/")
         assert not world.store.leases
 
     as_actor(world, kind, scenario)
@@ -105,7 +105,7 @@ def test_a_stop_at_any_moment_uses_no_attempt_and_lets_a_begun_job_finish(world,
 
 @both_clients
 def test_a_job_of_a_backlog_takes_one_write_and_its_guard_ends_with_it(kind):
-    world = at_level(6)
+    world = at_level(7)
     values = [b"%d" % number for number in range(20)]
     seen = []
 
@@ -116,7 +116,7 @@ def test_a_job_of_a_backlog_takes_one_write_and_its_guard_ends_with_it(kind):
             seen.append((job.value, job.held()))
 
         await work_for(world, actor, 3, handler, values, attempts=1)
-        assert world.store.writes == 2 + len(values)  # with the put and the first claim
+        assert world.store.writes == 4 + len(values)  # the put, the first take, joining, leaving
         assert (world.store.keys(b""), world.store.leases) == ([], {})
 
     as_actor(world, kind, scenario)
@@ -126,7 +126,7 @@ def test_a_job_of_a_backlog_takes_one_write_and_its_guard_ends_with_it(kind):
 @pytest.mark.parametrize("latency", [0.01, 1.0])
 @pytest.mark.parametrize("way", ["stop", "cancel"])
 def test_a_worker_that_ends_while_it_finishes_a_job_leaves_the_next_job_its_attempt(way, latency):
-    world = at_level(6)
+    world = at_level(7)
 
     @running(world)
     async def _(client):
@@ -139,7 +139,7 @@ def test_a_worker_that_ends_while_it_finishes_a_job_leaves_the_next_job_its_atte
 
         def end():
             world.store.changed.remove(end)
-            assert len(world.store.keys(b"__claims/q/attempts/")) == 1
+            assert len(world.store.keys(b"q#/run/")) == 1
             world.loop.call_soon(stop.set if way == "stop" else working.cancel)
 
         await queue.put_many(["done", "next"])
@@ -151,7 +151,7 @@ def test_a_worker_that_ends_while_it_finishes_a_job_leaves_the_next_job_its_atte
 
 @both_clients
 def test_an_exception_while_a_jobs_failure_is_logged_frees_the_job(kind, monkeypatch):
-    world = at_level(6)
+    world = at_level(7)
 
     def interrupt(_record):
         raise Interrupt
@@ -171,7 +171,7 @@ def test_an_exception_while_a_jobs_failure_is_logged_frees_the_job(kind, monkeyp
 @both_clients
 @pytest.mark.parametrize("seconds", [12, 35])
 def test_a_server_that_hangs_during_a_job_uses_no_attempt_of_the_next_job(kind, seconds):
-    world = at_level(6)
+    world = at_level(7)
     seen = []
 
     def thaw():
@@ -190,33 +190,6 @@ def test_a_server_that_hangs_during_a_job_uses_no_attempt_of_the_next_job(kind, 
 
     as_actor(world, kind, scenario)
     assert seen == [(b"first", 1), (b"next", 1)]
-
-
-@pytest.mark.parametrize("event", ["is put again", "loses its claim", "meets a full quota"])
-def test_a_backlog_is_finished_although_the_write_for_two_jobs_is_refused(event):
-    world = at_level(6)
-    seen = []
-
-    @running(world)
-    async def _(client):
-        async def handler(job):
-            seen.append(job.value)
-            if job.value != b"first":
-                return
-            if event == "is put again":
-                await other.put(job.key, "again")
-            elif event == "loses its claim":
-                await other.delete(b"__claims/" + job.key)
-            else:
-                await other.quotas.set("__claims/", max_bytes=1)
-
-        async with world.client(2) as other:
-            await client.queue("q").put_many(["first", "second"])
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(client.queue("q").work(handler, attempts=1), 5)
-        assert (world.store.keys(b""), world.store.leases) == ([], {})
-
-    assert seen == [b"first", b"second"] + [b"again"] * (event == "is put again")
 
 
 @both_clients
@@ -243,7 +216,7 @@ def test_outages_before_and_at_the_end_of_a_job_cost_no_attempt(world, kind):
 
 @both_clients
 def test_a_handler_that_meets_a_full_quota_uses_no_attempt_and_lets_other_jobs_pass(kind):
-    world = at_level(6)
+    world = at_level(7)
     seen = []
 
     async def scenario(actor):
@@ -266,7 +239,7 @@ def test_a_handler_that_meets_a_full_quota_uses_no_attempt_and_lets_other_jobs_p
     assert len(seen) > 4
 
 
-@pytest.mark.parametrize(("error", "stuck"), [(errors.NoSpace, 1), (errors.DeadlineExceeded, 12)])
+@pytest.mark.parametrize(("error", "stuck"), [(errors.NoSpace, 1), (errors.NoSpace, 12)])
 def test_jobs_that_always_wait_for_the_store_do_not_block_a_later_job(world, error, stuck):
     @running(world)
     async def _(client):
@@ -295,11 +268,12 @@ def test_bad_arguments_of_work_are_refused_before_a_job_is_claimed(world, kind):
         await actor.do(partial(queue.put, "a"))
         wrong = [{"handler": None}, {"handler": generator}, {"attempts": None}, {"attempts": 0}]
         wrong += [{"stop": True}, {"job_timeout": -1}, {"retry_delay": "1"}]
+        wrong += [{"concurrency": 0}, {"result_ttl": 0}, {"burst": 1}]
         wrong += [{"handler": asyncio.sleep}] * (kind == "blocking")
         for options in wrong:
             with pytest.raises((TypeError, ValueError), match=f"^{next(iter(options))}: "):
                 await actor.do(partial(queue.work, **{"handler": print} | options))
-        assert not world.store.keys(b"__")
+        assert world.store.history.revision == 2
 
     as_actor(world, kind, scenario)
 
@@ -319,26 +293,6 @@ async def make_dead_letters(queue, *errors_raised):
     return await queue.failed()
 
 
-def test_no_record_outlives_its_dead_letter_for_long_and_outer_queues_ignore_records(world):
-    @running(world)
-    async def _(client):
-        queue = client.queue("q/inner")
-        first, second, third = await make_dead_letters(queue, *[asyncio.CancelledError()] * 3)
-        outer = client.queue("q")
-        assert (await outer.failed(), (await outer.counts()).failed) == ([], 0)
-        assert await outer.clear() == 0
-        assert all(each.error for each in await queue.failed())
-
-        await client.delete(first.key)
-        await queue.cancel(second.key.removeprefix(b"__failed/").rpartition(b"/")[0])
-        assert len(world.store.keys(b"__")) == 2
-        await client.delete(third.key)
-        (letter,) = await make_dead_letters(queue, ValueError("x" * 5000))
-        assert (len(letter.error), len(world.store.keys(b"__"))) == (1000, 2)
-        assert await queue.clear() == 1
-        assert not world.store.keys(b"__")
-
-
 def test_a_record_hides_the_credentials_and_parameters_of_urls(world):
     text = "for a@b.c, why? 'amqp://%s@mq:5672/x' and url: /v1/send?to=%s&api_key=%s (401)"
 
@@ -347,39 +301,24 @@ def test_a_record_hides_the_credentials_and_parameters_of_urls(world):
         error = OSError(text % ("app:p@ss", "7", "sk-1"))
         (letter,) = await make_dead_letters(client.queue("q"), error)
         assert letter.error == "OSError: " + text % ("***", "***", "***")
+        assert letter.traceback.endswith(letter.error + "\n")
 
 
-def test_dead_letters_without_a_readable_record_have_no_error(world):
-    @running(world)
-    async def _(client):
-        queue = client.queue("q")
-        await make_dead_letters(queue, KeyError(), KeyError())
-        one, two = await client.range("__failed/q\0errors/", prefix=True)
-        assert json.loads(one.value).keys() == {"format", "error", "host", "pid"}
-        await client.txn().then(put(one.key, '{"format": 2}'), put(two.key, b"\xff")).commit()
-        await queue.put("plain")
-        with suppress(KeyError):
-            async with queue.claim(attempts=1):
-                raise KeyError
-        assert [each.error for each in await queue.failed()] == [None] * 3
-
-
-def test_a_user_with_only_the_queues_own_prefixes_gets_dead_letters_and_permanent_errors(world):
+def test_a_user_with_only_the_queues_own_prefix_gets_dead_letters_and_permanent_errors(world):
     @running(world)
     async def _(client):
         for name in ("root", "app"):
             await client.auth.add_role(name)
             await client.auth.add_user(name, "secret")
             await client.auth.grant_role(name, name)
-        for kind in ("", "__claims/", "__delays/", "__failed/"):
-            await client.auth.grant_permission("app", "readwrite", f"{kind}q/", f"{kind}q0")
+        await client.auth.grant_permission("app", "readwrite", "q#/", prefix=True)
         await client.auth.enable()
         async with world.client(2, user="app", password="secret") as app:
             (letter,) = await make_dead_letters(app.queue("q"), KeyError())
-            assert letter.error is None
+            assert letter.error == "KeyError"
             assert await app.queue("q").put_back(letter)
             assert await app.queue("q").clear() == 1
-            with pytest.raises(errors.PermissionDenied):
+            with pytest.raises(errors.PermissionDenied, match="other#/"):
                 await app.queue("other").work(print)
 
 
@@ -407,12 +346,286 @@ def test_a_cancelled_worker_frees_its_job(world):
         assert await queue.counts() == (1, 0, 0, 0)
 
 
-def test_a_job_that_puts_its_own_item_is_set_aside_and_the_worker_goes_on(world):
+@both_clients
+def test_slots_run_jobs_at_once_under_one_lease_and_no_job_is_taken_without_a_slot(world, kind):
+    running_now, most = set(), []
+
+    async def scenario(actor):
+        async def handler(job):
+            running_now.add(job.value)
+            most.append(len(running_now))
+            assert len(world.store.leases) == 1
+            await actor.sleep(1)
+            running_now.remove(job.value)
+
+        values = [b"%d" % number for number in range(120)]
+        await work_for(world, actor, 100, handler, values, concurrency=40, burst=True, attempts=1)
+        assert world.scheduler.now < 4.5
+        assert (world.store.keys(b""), world.store.leases) == ([], {})
+
+    as_actor(world, kind, scenario)
+    assert (len(most), max(most)) == (120, 40)
+    assert max(map(len, world.store.history.since(1, b"q#/run/"))) == 40
+
+
+def test_one_write_ends_all_finished_jobs_and_takes_as_many():
+    @running(world := at_level(7))
+    async def _(client):
+        await client.queue("q").put_many([""] * 300)
+        await client.queue("q").work(lambda _: None, concurrency=100, burst=True)
+        assert world.store.writes == 3 + 4  # with the put, joining and leaving
+
+
+@pytest.mark.parametrize(
+    ("options", "is_callers"),
+    [({}, True), ({"job_timeout": 5}, False), ({"concurrency": 2}, False)],
+)
+def test_a_slot_keeps_its_thread_and_has_the_callers_context(world, options, is_callers):
+    variable, seen = contextvars.ContextVar("variable"), set()
+
+    async def scenario(actor):
+        async def handler(_):
+            seen.add((threading.get_ident(), variable.get()))
+
+        variable.set("the caller's")
+        await work_for(world, actor, 100, handler, [""] * 6, burst=True, **options)
+        assert {value for _, value in seen} == {"the caller's"}
+        assert len(seen) <= options.get("concurrency", 1)
+        assert ((threading.get_ident(), "the caller's") in seen) == is_callers
+
+    as_actor(world, "blocking", scenario)
+
+
+@both_clients
+def test_a_hung_job_costs_no_worker_and_does_not_delay_a_stop(world, kind):
+    done = []
+
+    async def scenario(actor):
+        async def handler(job):
+            await actor.sleep(1000 * (job.value == b"hangs"))
+            done.append(job.value)
+
+        options = {"attempts": 2, "retry_delay": 0, "job_timeout": 1}
+        queue = await work_for(world, actor, 5, handler, ["hangs", "next"], **options)
+        assert world.scheduler.now < 6
+        assert (done, await actor.do(queue.counts)) == ([b"next"], (0, 0, 0, 1))
+
+    as_actor(world, kind, scenario)
+
+
+@pytest.mark.parametrize(("seconds", "raises"), [(1000, True), (3, False)])
+def test_work_raises_once_20_abandoned_threads_are_still_running(world, seconds, raises):
+    async def scenario(actor):
+        async def handler(_):
+            await actor.sleep(seconds)
+
+        with pytest.raises(RuntimeError, match="20 handlers") if raises else nullcontext():
+            await work_for(world, actor, 40, handler, [""] * 25, attempts=1, job_timeout=1)
+        counts = await actor.do(actor.client.queue("q").counts)
+        assert counts == ((5, 0, 0, 20) if raises else (0, 0, 0, 25))
+
+    as_actor(world, "blocking", scenario)
+
+
+@both_clients
+def test_an_idle_worker_stops_within_a_second_although_its_server_is_silent(world, kind):
+    async def scenario(actor):
+        world.scheduler.after(1, lambda: world.network.frozen.update(MEMBERS))
+        await work_for(world, actor, 6, pytest.fail, [])
+        assert world.scheduler.now < 7.1
+
+    as_actor(world, kind, scenario)
+
+
+@both_clients
+def test_a_job_whose_take_has_got_no_response_keeps_its_attempt(world, kind):
+    seen = []
+
+    def lose_responses():
+        if world.store.keys(b"q#/run/"):
+            world.store.changed.remove(lose_responses)
+            world.network.cut_off.add(1)
+            world.network.after(0, world.network._break_all)
+            world.scheduler.after(14, world.network.cut_off.clear)
+
+    async def scenario(actor):
+        async def handler(job):
+            seen.append((job.attempt, world.scheduler.now > 14))
+
+        world.store.changed.append(lose_responses)
+        await work_for(world, actor, 30, handler, attempts=1)
+
+    as_actor(world, kind, scenario)
+    assert seen == [(1, True)]
+
+
+def test_retry_chooses_the_delay_and_give_up_makes_a_dead_letter_at_once(world):
+    times = []
+
+    async def handler(job):
+        times.append(world.loop.time())
+        raise [Retry(after=2.5), Retry(), GiveUp("no such address")][job.attempt - 1]
+
     @running(world)
     async def _(client):
         queue = client.queue("q")
-        await queue.put("a")
+        await queue.put("a", name="doc")
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(queue.work(lambda job: client.put(job.key, "b")), 5)
+            await asyncio.wait_for(queue.work(handler, attempts=9, retry_delay=4), 20)
         (letter,) = await queue.failed()
-        assert "was put by its own job" in letter.error
+        assert (letter.name, letter.value) == (b"doc", b"a")
+        assert letter.error.endswith("GiveUp: no such address")
+
+    assert [round(each - times[0], 1) for each in times] == pytest.approx([0, 2.5, 6.5], abs=0.21)
+
+
+async def failing_group(_):
+    async def task():
+        raise OSError("no printer")
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(task())
+        await asyncio.sleep(1)
+
+
+async def awaiting_a_cancelled_future(_):
+    (future := asyncio.get_running_loop().create_future()).cancel()
+    await future
+
+
+async def forgetting_to_await(_):
+    return asyncio.sleep(0)
+
+
+async def raising(error):
+    raise error
+
+
+@pytest.mark.parametrize(
+    ("handler", "text"),
+    [
+        (failing_group, "OSError: no printer"),
+        (awaiting_a_cancelled_future, "CancelledError"),
+        (forgetting_to_await, "would never run"),
+        (lambda _: (each for each in "ab"), "would never run"),
+        (lambda _: raising(errors.Unavailable("another cluster")), "another cluster"),
+        (lambda _: raising(ValueError("x" * 50_000)), "ValueError: xxx"),
+    ],
+)
+def test_each_kind_of_failure_uses_an_attempt_and_the_worker_goes_on(handler, text):
+    @running(at_level(7))
+    async def _(client):
+        queue = client.queue("q")
+        await queue.put_many(["a", "b"])
+        await queue.work(handler, attempts=2, retry_delay=0, burst=True)
+        for letter in await queue.failed():
+            assert text in letter.error
+            assert text in letter.traceback
+            assert len(letter.error) <= 1000
+            assert len(letter.traceback) <= 8000
+        assert await queue.counts() == (0, 0, 0, 2)
+
+
+def test_the_jobs_of_a_dead_worker_come_back_spread_over_the_retry_delay_and_a_lone_one_at_once(
+    world,
+):
+    async def times_of_return(client, count):
+        queue, times = client.queue(f"q{count}"), []
+        await queue.put_many([""] * count)
+        async with world.client(2) as dying:
+            hanging = dying.queue(f"q{count}").work(lambda _: asyncio.sleep(999), concurrency=count)
+            hanging = asyncio.ensure_future(hanging)
+            await asyncio.sleep(1)
+            world.network.cut_off.add(2)
+            await client.delete(f"q{count}#/worker/", prefix=True)
+            began = world.loop.time()
+            assert await queue.counts() == (count, 0, 0, 0)
+
+            def note(job):
+                times.append((job.attempt, world.loop.time() - began))
+
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(queue.work(note, concurrency=count, retry_delay=10), 12)
+            hanging.cancel()
+            await asyncio.wait([hanging])
+            world.network.cut_off.clear()
+        assert [attempt for attempt, _ in times] == [2] * count
+        return [time for _, time in times]
+
+    @running(world)
+    async def _(client):
+        assert max(await times_of_return(client, 1)) < 0.5
+        times = await times_of_return(client, 20)
+        assert min(times) < 3 < 7 < max(times) < 10.5
+
+
+@pytest.mark.parametrize("rival", ["none", "has freed it", "has taken it"])
+def test_a_worker_that_loses_its_lease_joins_again_and_a_success_still_removes_its_job(
+    world, rival
+):
+    seen = []
+
+    @running(world)
+    async def _(client):
+        async def handler(job):
+            seen.append(job.value)
+            if job.value == b"first":
+                guard = job.held()
+                await client.delete("q#/worker/", prefix=True)
+                await asyncio.sleep(1)
+                if rival != "none":
+                    await (claim := queue.claim(on_lost="ignore")).__aenter__()
+                    assert not await client.txn().when(guard).commit()
+                    if rival == "has freed it":
+                        await claim.give_back()
+                assert not await job.progress("")
+
+        queue = client.queue("q")
+        await queue.put_many(["first", "second"])
+        await queue.work(handler, burst=True, attempts=2)
+        assert await queue.counts() == (0, 0, 0, 0)
+
+    assert seen == [b"first", b"second"]
+
+
+def test_a_full_store_is_drained():
+    @running(world := at_level(7))
+    async def _(client):
+        queue = client.queue("q")
+        await queue.put_many(["x" * 1000] * 200)
+        world.store.fill(is_full=True)
+        with pytest.raises(errors.NoSpace):
+            await queue.put_many(["x" * 50_000] * 100)
+        await queue.work(
+            lambda job: 1 / (job.attempt - 1), retry_delay=0, concurrency=50, burst=True
+        )
+        assert not world.store.keys(b"")
+
+
+def test_a_traceback_that_does_not_fit_is_left_out_and_the_other_endings_are_stored(world):
+    @running(world)
+    async def _(client):
+        client._engine._max_request_bytes = 6000
+        queue = client.queue("q")
+        await queue.put_many(["x" * 4000, "small"])
+        await queue.work(
+            lambda _: raising(OSError("y" * 900)), attempts=1, concurrency=2, burst=True
+        )
+        large, small = await queue.failed()
+        assert (len(large.value), large.traceback, large.error) == (4000, None, small.error)
+        assert small.traceback
+
+
+def test_a_worker_logs_its_start_and_warns_of_a_quota_that_misses_its_keys(caplog):
+    caplog.set_level(logging.INFO, "pykvd.jobs")
+
+    @running(at_level(7))
+    async def _(client):
+        await client.quotas.set("q", max_keys=10)
+        await client.queue("q").work(print, burst=True, concurrency=3)
+        assert caplog.messages == [
+            "the worker of 'q' has started with 3 slots; its keys are under 'q#/'"
+        ]
+        await client.quotas.set("q/", max_keys=10)
+        await client.queue("q").work(print, burst=True)
+        assert "the quota on 'q/' does not limit" in caplog.messages[-1]

@@ -1,6 +1,7 @@
 """Batches, cancelling, counts, and what ends with an item; on virtual time."""
 
 import asyncio
+import dataclasses
 from contextlib import suppress
 from datetime import timedelta
 
@@ -8,17 +9,12 @@ import pytest
 
 from pykvd.client import LeaseLost, QueueEmpty, Unavailable, put, version
 from pykvd.client.errors import NoSpace
-from pykvd.client.recipes.items import PAGE
 from pykvd.common import clocks
+from tests.unit.client.simulated import member
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.virtual_runs import at_level, running, take, work
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture(params=["etcd", 6])
-def world(request):
-    return at_level(request.param)
 
 
 @pytest.fixture(params=[("queue", ()), ("priority_queue", (7,))], ids=lambda each: each[0])
@@ -28,24 +24,25 @@ def make(request):
     return lambda client: (getattr(client, kind)("q"), priority)
 
 
-def test_concurrent_priority_queue_puts_of_one_priority_take_one_write_each(world):
+def test_concurrent_priority_queue_puts_of_one_priority_never_compete(world):
     @running(world)
     async def _(client):
         queue = client.priority_queue("q")
         keys = await asyncio.gather(*(queue.put("", 1) for _ in range(200)))
-        assert (sorted(keys), world.store.writes) == (world.store.keys(b""), 200)
+        assert sorted(keys) == world.store.keys(b"q#/job/")
+        assert world.store.history.revision == 1 + 200
 
 
 @pytest.mark.quick
-def test_items_of_equal_priority_stay_in_fifo_order_despite_clock_jumps(world):
+def test_items_of_equal_priority_stay_in_fifo_order_despite_clock_jumps(world, make):
     @running(world)
     async def _(client):
-        queue = client.priority_queue("q")
-        await client.put("q/00001/0000000000000007", "0")  # as 0.7.0 has stored it
+        queue, rest = make(client)
         with pytest.MonkeyPatch.context() as patch:
-            for number, seconds in enumerate([0, 0, 5e9, 1e9], 1):
+            for number, seconds in enumerate([0, 0, 5e9, 1e9, 2e9]):
                 patch.setattr(clocks, "time_ns", lambda seconds=seconds: int(seconds * 1e9))
-                await queue.put(str(number), 1)
+                put = queue.put_many if number == 4 else queue.put
+                await put([str(number)] if number == 4 else str(number), *rest)
         assert [int(await queue.get()) for _ in range(5)] == list(range(5))
 
 
@@ -65,7 +62,8 @@ def test_a_worker_saving_progress_in_its_item_causes_no_extra_delivery_or_attemp
                     assert await claim.progress(str(claim.attempt))
                     _ = 1 / (not fails)
         assert seen == ([b"0", b"1", b"2"] if fails else [b"0"])
-        assert [each.value for each in await client.range("", prefix=True)] == [b"3"] * fails
+        assert [each.value for each in await queue.failed()] == [b"3"] * fails
+        assert len(world.store.keys(b"")) == fails
 
 
 def test_item_failures_under_no_attempt_limit_do_not_count_against_a_limit_set_later(world, make):
@@ -77,60 +75,6 @@ def test_item_failures_under_no_attempt_limit_do_not_count_against_a_limit_set_l
             seen = [await work(queue, fails=True, attempts=attempts) for _ in range(3)]
             assert seen == [(b"a", 1), (b"a", 2), (b"a", 3)]
         assert await queue.counts() == (0, 0, 0, 1)
-
-
-def test_an_items_attempt_number_stays_right_if_the_queues_give_back_counter_is_deleted(world):
-    @running(world)
-    async def _(client):
-        queue = client.queue("q")
-        await queue.put("a")
-        await work(queue, fails=True)
-        with suppress(ZeroDivisionError):
-            async with queue.claim():
-                await client.delete("__claims/q/returns/", prefix=True)
-                raise ZeroDivisionError
-        assert await work(queue) == (b"a", 3)
-
-
-@pytest.mark.filterwarnings("ignore:the queue .q. skips")
-@pytest.mark.parametrize("delayed", [0, 70])
-def test_an_idle_worker_deletes_the_attempt_counters_of_deleted_items(world, delayed):
-    @running(world)
-    async def _(client):
-        queue, inner = client.queue("q"), client.queue("q/returns")
-        keys = [await queue.put("deleted"), await queue.put("deleted"), await inner.put("stays")]
-        await queue.put_many(["later"] * delayed, delay=600)
-        for each, attempts in ((queue, None), (queue, 5), (inner, 5)):
-            await work(each, fails=True, attempts=attempts, retry_delay=600)
-        for key in keys[:2]:
-            await client.delete(key)
-        with pytest.raises(QueueEmpty):
-            await work(queue, timeout=3)
-        counts = [kv.key for kv in world.store.history.now(b"__claims/") if not kv.lease]
-        assert [key.rpartition(b"/")[0] for key in counts] == [b"__claims/q/returns/attempts"]
-
-
-def test_the_retry_delay_of_a_deleted_item_does_not_delay_a_new_item_with_its_key(world):
-    @running(world)
-    async def _(client):
-        await client.put("q/1", "old")
-        await work(client.queue("q"), fails=True, attempts=2, retry_delay=600)
-        await client.delete("q/1")
-        await client.put("q/1", "new")
-        assert await work(client.queue("q"), attempts=2, blocking=False) == (b"new", 1)
-        assert not world.store.keys(b"")
-
-
-def test_queue_get_reads_only_item_and_claim_keys_even_with_many_delayed_items(world):
-    @running(world)
-    async def _(client):
-        queue = client.queue("q")
-        await queue.put_many(["later"] * 70, delay=600)
-        for call in ("claim", "get"):
-            world.store.reads.clear()
-            with pytest.raises(QueueEmpty):
-                await take(queue, call, blocking=False)
-        assert {each.key for each in world.store.reads} == {b"q/", b"__claims/q/"}
 
 
 async def outage(world, seconds):
@@ -195,7 +139,7 @@ def test_double_barrier_enter_raises_lease_lost_if_its_key_is_deleted_while_it_w
 def test_a_timed_out_get_or_claim_raises_queue_empty_if_the_server_is_up_else_unavailable(
     call, server
 ):
-    world = at_level(6)
+    world = at_level(7)
 
     @running(world)
     async def _(client):
@@ -215,7 +159,7 @@ def test_a_timed_out_get_or_claim_raises_queue_empty_if_the_server_is_up_else_un
 
 @pytest.mark.parametrize("delay", [0, timedelta(seconds=5)])
 def test_put_many_keeps_the_order_across_transactions_and_lost_responses(make, delay):
-    world, values = at_level(6), [b"%d" % number for number in range(40)]
+    world, values = at_level(7), [b"%d" % number for number in range(40)]
 
     @running(world)
     async def _(client):
@@ -225,7 +169,7 @@ def test_put_many_keeps_the_order_across_transactions_and_lost_responses(make, d
         world.network.faults = Faults(answer_lost=0.3)
         keys = await queue.put_many(iter(values), *rest, delay=delay)
         world.network.faults = Faults()
-        assert keys == world.store.keys(b"q/")
+        assert keys == world.store.keys(b"q#/job/")
         assert 1 < world.store.history.revision - 1 < 20
         assert await queue.counts() == ((0, 0, 40, 0) if delay else (40, 0, 0, 0))
         await asyncio.sleep(10)
@@ -233,16 +177,16 @@ def test_put_many_keeps_the_order_across_transactions_and_lost_responses(make, d
 
 
 def test_put_many_that_fails_midway_lists_the_written_items_in_its_error(make):
-    world = at_level(6)
+    world = at_level(7)
 
     @running(world)
     async def _(client):
         queue, rest = make(client)
         client._engine._max_request_bytes = 2000
-        await client.quotas.set("q/", max_keys=30)
+        await client.quotas.set("q#/", max_keys=30)
         with pytest.raises(NoSpace) as raised:
             await queue.put_many(["job"] * 50, *rest)
-        assert raised.value.written == world.store.keys(b"q/") != []
+        assert raised.value.written == world.store.keys(b"q#/job/") != []
 
 
 @pytest.mark.parametrize("delay", [0, 5])
@@ -253,7 +197,7 @@ def test_an_enqueue_in_a_transaction_is_atomic_with_its_other_writes(world, make
         for value in ("first", "second"):
             job = queue.put_operation(value, *rest, delay=delay)
             await client.txn().when(version("order") == 0).then(put("order", job.key), job).commit()
-        assert world.store.keys(b"q/") == [(await client.get("order")).value]
+        assert world.store.keys(b"q#/job/") == [(await client.get("order")).value]
         assert await queue.counts() == (not delay, 0, bool(delay), 0)
         assert await work(queue) == (b"first", 1)
         assert world.loop.time() > delay
@@ -261,26 +205,12 @@ def test_an_enqueue_in_a_transaction_is_atomic_with_its_other_writes(world, make
 
 @pytest.mark.parametrize("delay", [-1, -0.001, timedelta(days=-1)], ids=str)
 def test_an_item_put_or_retried_with_a_negative_delay_is_available_at_once(make, delay):
-    @running(at_level(6))
+    @running(at_level(7))
     async def _(client):
         queue, rest = make(client)
         await queue.put("a", *rest, delay=delay)
         await work(queue, fails=True, blocking=False, retry_delay=lambda _: delay)
         assert await queue.counts() == (1, 0, 0, 0)
-
-
-@pytest.mark.parametrize(("between", "most_reads"), [(0, 6), (2, 6), (30, 210)])
-def test_queue_counts_needs_few_reads_when_delayed_items_are_adjacent(world, between, most_reads):
-    @running(world)
-    async def _(client):
-        queue = client.queue("q")
-        for _ in range(10):
-            keys = await queue.put_many([""] * 20, delay=600)
-            await queue.put_many([""] * 20 * between)
-            await client.delete(keys[0])
-        world.store.reads.clear()
-        assert await queue.counts() == (200 * between, 0, 190, 0)
-        assert len(world.store.reads) <= most_reads
 
 
 async def one_in_each_state(queue, rest):
@@ -309,12 +239,12 @@ def test_queue_cancel_removes_waiting_delayed_claimed_and_failed_items(world, ma
             ("failed", False, (0, 0, 0, 0)),
         ]:
             assert (await queue.cancel(keys[state]), await queue.counts()) == (was_waiting, counts)
-        assert not world.store.keys(b"")
         with pytest.raises(LeaseLost):
             await claim.__aexit__(None, None, None)
+        assert not world.store.keys(b"")
 
 
-def test_queue_cancel_finds_an_item_requeued_under_a_new_key_by_an_interrupted_get(world, make):
+def test_queue_cancel_finds_a_job_that_an_interrupted_get_has_put_back(world, make):
     @running(world)
     async def _(client):
         queue, rest = make(client)
@@ -322,7 +252,7 @@ def test_queue_cancel_finds_an_item_requeued_under_a_new_key_by_an_interrupted_g
         getting = asyncio.ensure_future(queue.get())
         world.store.changed.append(lambda: world.loop.call_soon(getting.cancel))
         await asyncio.sleep(5)
-        assert world.store.keys(b"q/") not in ([], [key])
+        assert any(change.deleted for change in world.store.history)
         assert (await queue.cancel(key), world.store.keys(b"")) == (True, [])
 
 
@@ -330,11 +260,15 @@ def test_queue_clear_removes_items_in_every_state_and_spares_other_queues(world,
     @running(world)
     async def _(client):
         queue, rest = make(client)
-        keys, _ = await one_in_each_state(queue, rest)
-        other = await client.queue("q2").put("")
-        await client.delete(keys["delayed"])
-        assert await queue.counts() == (1, 1, 1, 1)
-        assert (await queue.clear(), world.store.keys(b"")) == (4, [other])
+        for other in ("q2", "q/nested"):
+            await client.queue(other).put("")
+        await client.put("q/data", "")
+        spared = world.store.keys(b"")
+        _, claim = await one_in_each_state(queue, rest)
+        assert await queue.clear() == 5
+        with pytest.raises(LeaseLost):
+            await claim.__aexit__(None, None, None)
+        assert world.store.keys(b"") == spared
 
 
 def test_a_callable_retry_delay_sets_the_delay_for_each_attempt_number(world):
@@ -345,8 +279,8 @@ def test_a_callable_retry_delay_sets_the_delay_for_each_attempt_number(world):
         for _ in range(3):  # the last attempt needs no delay
             await work(queue, fails=True, attempts=3, retry_delay={1: 10, 2: timedelta(0, 20)}.pop)
             times.append(world.loop.time())
-        assert 10 < times[1] - times[0] < 13
-        assert 20 < times[2] - times[1] < 23
+        assert 10 < times[1] - times[0] < 10.2
+        assert 20 < times[2] - times[1] < 20.2
 
 
 @pytest.mark.parametrize(("delay", "error"), [({}.pop, KeyError), (str, TypeError)])
@@ -369,13 +303,13 @@ def test_an_error_in_the_retry_delay_callback_propagates_and_the_item_is_redeliv
         (lambda queue, rest: queue.put_many(["a", b"x" * 2**21], *rest), "values: .* limit"),
         (lambda queue, rest: queue.put_many(["a"], *rest, delay=float("nan")), "delay"),
         (lambda queue, rest: queue.put_operation(None, *rest), "value: expected str"),
-        (lambda queue, _: queue.cancel("other/1"), "not an item of this queue"),
-        (lambda queue, _: queue.cancel("q/"), "not an item of this queue"),
+        (lambda queue, _: queue.cancel("other/1"), "not a job of this queue"),
+        (lambda queue, _: queue.cancel("q/"), "not a job of this queue"),
         (lambda queue, _: queue.cancel(None), "key: expected str"),
     ],
 )
 def test_invalid_queue_calls_raise_and_write_nothing(make, call, text):
-    world = at_level(6)
+    world = at_level(7)
 
     @running(world)
     async def _(client):
@@ -384,14 +318,64 @@ def test_invalid_queue_calls_raise_and_write_nothing(make, call, text):
         assert not world.store.writes
 
 
-@pytest.mark.quick
-def test_a_failed_item_keeps_its_attempt_count_behind_many_higher_priority_items(world):
+@pytest.mark.parametrize("state", ["ready", "delayed", "failed"])
+def test_no_call_reads_more_beside_a_backlog(world, state):
+    async def keys_sent(client, backlog):
+        queue = client.priority_queue(f"q{backlog}")
+        await queue.put_many([""] * backlog, 9, delay=600 * (state == "delayed"))
+        if state == "failed":
+            await queue.work(lambda _: 1 / 0, attempts=1, concurrency=50, burst=True)
+        world.store.reads.clear()
+        await queue.put_many(["get", "claim"], 1)
+        assert await queue.cancel(await queue.put("", 1, delay=600, name="name"))
+        assert (await queue.get(), await work(queue)) == (b"get", (b"claim", 1))
+        assert sum(await queue.counts()) == backlog
+        spans = [each for each in world.store.reads if each.range_end and not each.count_only]
+        stored = world.store.keys(b"")
+        sizes = [(sum(each.key <= key < each.range_end for key in stored), each) for each in spans]
+        return max(min(size, each.limit or size) for size, each in sizes)
+
     @running(world)
     async def _(client):
-        queue = client.priority_queue("q")
-        await queue.put("failing", 9)
-        assert await work(queue, fails=True, attempts=3) == (b"failing", 1)
-        await queue.put_many(["urgent"] * PAGE, 1)
-        assert await work(queue, attempts=3) == (b"urgent", 1)
-        await client.delete("q/00001/", prefix=True)
-        assert await work(queue, attempts=3) == (b"failing", 2)
+        assert await keys_sent(client, 60) <= 1
+
+
+def test_both_spellings_of_a_name_are_one_queue(world):
+    @running(world)
+    async def _(client):
+        whole, inner = client.queue("/shop/q/"), client.namespace("/shop/").queue("q")
+        await whole.put_many(["fails", "claimed", "free"])
+        await inner.put("later", delay=60)
+        await work(inner, fails=True, attempts=1)
+        async with whole.claim():
+            assert await inner.counts() == await whole.counts() == (1, 1, 1, 1)
+            assert await inner.get() == b"free"
+        assert await whole.put_back(*await whole.failed())
+        assert await inner.get() == b"fails"
+
+
+def test_due_times_go_by_the_members_clock_and_survive_its_restart(monkeypatch):
+    @running(world := at_level(7))
+    async def _(client):
+        queue = client.queue("q")
+        with monkeypatch.context() as patch:
+            patch.setattr(clocks, "time_ns", lambda: world.time_ns() + 3600 * 10**9)
+            await queue.put("later", delay=30)
+            with pytest.raises(QueueEmpty):
+                await queue.get(timeout=5)
+        await outage(world, 5)
+        assert await queue.get() == b"later"
+        assert 30 < world.loop.time() < 30.2
+
+
+def test_a_server_with_few_operations_for_a_txn_still_gives_all_jobs(monkeypatch):
+    config = dataclasses.replace(member.CONFIG, max_txn_ops=16)
+    monkeypatch.setattr(member, "CONFIG", config)
+
+    @running(world := at_level("etcd"))
+    async def _(client):
+        queue = client.queue("q")
+        await queue.put_many([""] * 60, delay=1)
+        await asyncio.sleep(2)
+        await queue.work(lambda _: None, concurrency=50, burst=True)
+        assert not world.store.keys(b"")

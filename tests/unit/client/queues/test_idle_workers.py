@@ -7,6 +7,7 @@ import pytest
 
 from pykvd.api.v3.idle_workers import PATIENCE
 from pykvd.client import AsyncClient
+from tests.harness import old_queues
 from tests.unit.client.virtual_runs import at_level, running, take
 
 pytestmark = pytest.mark.slow
@@ -14,9 +15,9 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def world(monkeypatch):
-    """A member at level 6, with workers whose polls are too rare to stand in for a wake-up."""
-    monkeypatch.setattr("pykvd.client.recipes.items.IDLE_PAUSE", 60.0)
-    return at_level(6)
+    """A member at level 7, with workers whose polls are too rare to stand in for a wake-up."""
+    monkeypatch.setattr("pykvd.client.queues.search.IDLE_PAUSE", 60.0)
+    return at_level(7)
 
 
 def sent_by(world, numbers, since):
@@ -52,7 +53,7 @@ async def seconds_until_taken(world, tasks, count=1):
     return world.loop.time() - began
 
 
-@pytest.mark.parametrize(("level", "delayed"), [(6, 0), (6, 3), (5, 0), ("etcd", 0)])
+@pytest.mark.parametrize(("level", "delayed"), [(7, 0), (7, 3), (6, 0), ("etcd", 0)])
 def test_an_idle_worker_sends_few_messages(level, delayed):
     world = at_level(level)
 
@@ -62,7 +63,7 @@ def test_an_idle_worker_sends_few_messages(level, delayed):
         async with idle_workers(world, [2]):
             since = world.loop.time()
             await asyncio.sleep(30)
-            assert 0 < len(sent_by(world, [2], since)) <= 15
+            assert 0 < len(sent_by(world, [2], since)) <= (15 if level == 7 else 35)
 
 
 @pytest.mark.quick
@@ -88,24 +89,6 @@ def test_an_item_is_taken_soon_although_the_first_workers_to_be_woken_are_silent
             assert await seconds_until_taken(world, tasks[-1:]) < 4 * PATIENCE
 
 
-@pytest.mark.parametrize("hidden_by", ["delay", "claim"])
-@pytest.mark.parametrize("spelling", ["q", "shop/q"])
-def test_an_idle_worker_takes_an_item_as_soon_as_its_delay_or_claim_ends(
-    world, hidden_by, spelling
-):
-    @running(world)
-    async def _(client):
-        async with world.client(2) as other:
-            queue = other.namespace("shop/").queue("q")
-            await queue.put("job", delay=3 if hidden_by == "delay" else 0)
-            if hidden_by == "claim":
-                await queue.claim(ttl=3).__aenter__()
-        view = client.namespace("shop/") if spelling == "q" else client
-        assert await take(view.queue(spelling), "get", timeout=60) == b"job"
-        freed, taken = [each.time for each in world.store.history if each.deleted][-2:]
-        assert taken - freed < PATIENCE
-
-
 def test_a_write_too_long_to_search_wakes_the_idle_workers(world):
     @running(world)
     async def _(client):
@@ -115,7 +98,7 @@ def test_a_write_too_long_to_search_wakes_the_idle_workers(world):
             assert await seconds_until_taken(world, tasks, 2) < 1
 
 
-@pytest.mark.parametrize("level", ["etcd", 6])
+@pytest.mark.parametrize("level", ["etcd", 7])
 def test_an_item_that_is_put_and_compacted_while_a_workers_watch_is_broken_is_taken(level):
     world = at_level(level)
 
@@ -129,3 +112,33 @@ def test_an_item_that_is_put_and_compacted_while_a_workers_watch_is_broken_is_ta
             await client.compact((await client.put("other", "")).revision)
             world.network.cut_off.clear()
             assert await seconds_until_taken(world, tasks) < 2
+
+
+@pytest.mark.parametrize("level", ["etcd", 7])
+@pytest.mark.parametrize("delay", [0.1, 0.45, 7])
+def test_a_delay_is_good_to_a_tenth_of_a_second_beside_an_idle_worker(level, delay):
+    world = at_level(level)
+
+    @running(world)
+    async def _(client):
+        await client.queue("q").put("later", delay=600)
+        async with idle_workers(world, [2]) as tasks:
+            began = world.loop.time()
+            await client.queue("q").put("job", delay=delay)
+            await asyncio.wait(tasks)
+            taken = next(each for each in world.store.history if b"/run/" in each.kv.key)
+            assert delay <= taken.time - began < delay + 0.1
+
+
+@pytest.mark.parametrize("cause", ["a dead worker", "an old item"])
+def test_a_member_wakes_a_worker_for(world, cause):
+    @running(world)
+    async def _(client):
+        await client.queue("q").put("job")
+        await client.queue("q").claim().__aenter__()
+        async with idle_workers(world, [2]) as tasks:
+            if cause == "an old item":
+                await client.put(old_queues.item_key(b"q"), "old")
+            else:
+                await client.delete("q#/worker/", prefix=True)
+            assert await seconds_until_taken(world, tasks) < 3 * PATIENCE

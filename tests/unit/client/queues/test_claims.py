@@ -15,7 +15,7 @@ from tests.unit.client.virtual_runs import at_level, fill, running, take, work
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(params=["etcd", 4, 6])
+@pytest.fixture(params=["etcd", 4, 7])
 def world(request):
     return at_level(request.param)
 
@@ -49,31 +49,9 @@ def test_queue_gets_that_time_out_or_are_cancelled_during_puts_lose_no_item(worl
         for item in items:
             await asyncio.gather(put(item), take(queue), take(queue))
         await asyncio.sleep(20)
-        left = await client.range("q/", prefix=True)
+        left = await client.range("q#/job/", prefix=True)
         assert sorted(taken + [each.value for each in left]) == items
-        assert all(each.key.count(b"at-") <= 1 for each in left)
-
-
-@pytest.mark.in_ci("queue-etcd-1")
-@pytest.mark.parametrize(("level", "held"), [("etcd", 1), ("etcd", 70), (4, 1), (5, 1), (5, 70)])
-def test_an_item_can_be_claimed_although_a_stale_claim_key_without_a_lease_exists_for_it(
-    jobs, level, held
-):
-    world = at_level(level)
-
-    @running(world)
-    async def _(client):
-        queue, put = jobs(client)
-        for _ in range(held):
-            await put("held")
-            await queue.claim(ttl=600).__aenter__()
-        await put("copied")
-        await client.put(b"__claims/" + world.store.keys(b"q/")[-1], "")
-        async with queue.claim(timeout=1) as item:
-            assert item == b"copied"
-            with pytest.raises(TimeoutError):
-                await queue.claim(timeout=1).__aenter__()
-        assert len(world.store.keys(b"q/")) == len(world.store.keys(b"__claims/")) == held
+        assert await queue.counts() == (len(left), 0, 0, 0)
 
 
 @pytest.mark.quick
@@ -88,14 +66,17 @@ def test_each_claim_counts_as_an_attempt_unless_the_item_is_given_back(world, jo
                 claim = queue.claim(attempts=attempts, retry_delay=600, blocking=False)
                 with suppress(ZeroDivisionError):
                     async with claim:
-                        assert (claim.attempt, [claim.key]) == (attempt, world.store.keys(b"q/"))
+                        assert (claim.attempt, [claim.key]) == (
+                            attempt,
+                            world.store.keys(b"q#/job/"),
+                        )
                         await claim.give_back()
                         assert not await client.txn().when(claim.held()).commit()
                         with pytest.raises(RuntimeError, match="has no item"):
                             await claim.give_back()
                         _ = 1 / (not raises)
             assert await work(queue, attempts=attempts, fails=attempt < 3) == (b"a", attempt)
-        assert not world.store.keys(b"q/") + world.store.keys(b"__c") + world.store.keys(b"__f")
+        assert not world.store.keys(b"q")
         assert not world.store.leases
 
 
@@ -131,7 +112,7 @@ def test_losing_the_claim_on_an_item_warns_raises_or_is_ignored_as_the_on_lost_o
         with told, suppress(ZeroDivisionError):
             async with claim:
                 assert await client.txn().when(claim.held()).commit()
-                await client.delete(b"__claims/" + claim.key)
+                await client.delete("q#/worker/", prefix=True)
                 await client.queue("q").claim().__aenter__()
                 assert not await client.txn().when(claim.held()).commit()
                 if ending == "give_back":
@@ -167,7 +148,7 @@ def test_a_delayed_queue_item_is_delivered_when_due_and_does_not_block_later_ite
         queue, put = jobs(client)
         began = world.loop.time()
         await put("later", delay=29.5)
-        assert len(world.store.leases) == 1
+        assert not world.store.leases
         await put("now")
         assert await take(queue, call, blocking=False) == b"now"
         writes = world.store.writes
@@ -176,8 +157,8 @@ def test_a_delayed_queue_item_is_delivered_when_due_and_does_not_block_later_ite
         assert world.loop.time() - began < 1
         assert world.store.writes == writes
         assert await take(queue, call, timeout=100) == b"later"
-        assert 29.5 < world.loop.time() - began < 32
-        assert not world.store.keys(b"__c") + world.store.keys(b"__d")
+        assert 29.5 < world.loop.time() - began < 29.6
+        assert not world.store.keys(b"")
 
 
 @pytest.mark.parametrize("call", ["get", "claim"])
@@ -185,8 +166,8 @@ def test_deleting_a_delayed_item_does_not_delay_the_next_item(world, jobs, call)
     @running(world)
     async def _(client):
         queue, put = jobs(client)
-        await put("called off", delay=600)
-        await client.delete("q/", prefix=True)
+        await client.delete(await put("called off", delay=600))
+        await client.delete(await put("called off"))
         await put("next")
         assert await take(queue, call, blocking=False) == b"next"
 
@@ -214,7 +195,7 @@ def test_concurrent_nonblocking_gets_or_claims_each_receive_a_different_item(wor
     ],
 )
 def test_invalid_queue_arguments_raise_and_write_nothing(jobs, call, error):
-    world = at_level(6)
+    world = at_level(7)
 
     @running(world)
     async def _(client):
@@ -226,8 +207,8 @@ def test_invalid_queue_arguments_raise_and_write_nothing(jobs, call, error):
 @pytest.mark.in_ci("queue-*max_keys*")
 @pytest.mark.parametrize("limit", [{"max_keys": 90}, {"max_bytes": 2500}], ids=str)
 def test_a_queue_at_a_full_quota_can_be_drained_although_each_job_fails_once(jobs, limit):
-    """More items fail than there is room for counts of attempts."""
-    world = at_level(6)
+    """Each delay needs a key more than the quota has room for."""
+    world = at_level(7)
 
     @running(world)
     async def _(client):
@@ -242,16 +223,16 @@ def test_a_queue_at_a_full_quota_can_be_drained_although_each_job_fails_once(job
             pass
         for _ in range(count):
             await work(queue, attempts=3, timeout=200)
-        assert not world.store.keys(b"q/") + world.store.keys(b"__c") + world.store.keys(b"__f")
+        assert not world.store.keys(b"q")
 
 
 def test_a_cancelled_get_requeues_its_item_even_if_the_quota_filled_meanwhile(jobs):
-    world = at_level(6)
+    world = at_level(7)
 
     @running(world)
     async def _(client):
         queue, put = jobs(client)
-        count = await fill(client, put, max_keys=5)
+        count = await fill(client, put, max_keys=6)
 
         def take_its_room():
             world.store.changed.remove(take_its_room)
@@ -263,4 +244,4 @@ def test_a_cancelled_get_requeues_its_item_even_if_the_quota_filled_meanwhile(jo
         getting = asyncio.ensure_future(queue.get())
         await asyncio.sleep(20)
         assert getting.cancelled()
-        assert (len(world.store.keys(b"q/")), len(world.store.keys(b"other"))) == (count, 1)
+        assert (len(world.store.keys(b"q#/job/")), len(world.store.keys(b"other"))) == (count, 1)

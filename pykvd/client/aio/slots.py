@@ -1,0 +1,111 @@
+"""The slots of `work` for asyncio: each job runs in a task of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import inspect
+from typing import TYPE_CHECKING, Final
+
+from pykvd.client.errors import ClientClosed
+from pykvd.client.runtime.forking import OwningProcess
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.client.aio.lease import Lease
+    from pykvd.client.aio.runner import Runner
+    from pykvd.client.queues.worker import Run, Worker
+
+UNWINDING_S: Final = 0.5
+"""Seconds that `work` waits in the end for handlers that their `job_timeout` has cancelled."""
+
+
+async def work(
+    runner: Runner, worker: Worker[Lease], handler: Callable[[Run[Lease]], object]
+) -> None:
+    """Run a worker until it ends, and raise its error."""
+    runner.check()
+    worker.wake = asyncio.Event()
+    slots = _Slots(worker, handler)
+    talk = asyncio.create_task(runner.settle(worker.run(slots.start)), name="pykvd-client")
+    try:
+        while not (talk.done() or worker.may_return()):
+            await asyncio.wait([talk], timeout=worker.expire(slots.abandon))
+            if runner.closed:
+                raise ClientClosed  # noqa: TRY301
+    except GeneratorExit:
+        raise
+    except BaseException as failure:
+        # A cancelled handler keeps its job until it has unwound.
+        worker.fail(failure)
+        try:
+            await slots.cancel()
+        finally:
+            worker.interrupt(failure)
+        while not (talk.done() or worker.may_return()):
+            await asyncio.wait([talk], timeout=worker.expire(slots.abandon))
+        raise
+    finally:
+        talk.add_done_callback(lambda task: task.cancelled() or task.exception())
+    await slots.cancel()
+    if worker.error:
+        raise worker.error
+
+
+class _Slots:
+    """The tasks of a worker's handlers."""
+
+    def __init__(self, worker: Worker[Lease], handler: Callable[[Run[Lease]], object]) -> None:
+        self._worker = worker
+        self._handler = handler
+        self._context = contextvars.copy_context()
+        self._owner = OwningProcess()
+        self._tasks: dict[Run[Lease], asyncio.Task[None]] = {}
+        self._abandoned: set[asyncio.Task[None]] = set()
+
+    def start(self, runs: list[Run[Lease]]) -> None:
+        """Start a task for each job."""
+        create = asyncio.get_running_loop().create_task
+        for run in runs:
+            self._tasks[run] = task = create(self._call(run), context=self._context.copy())
+            if task.done():  # the program's task factory is eager
+                del self._tasks[run]
+
+    def abandon(self, run: Run[Lease]) -> None:
+        """Cancel a handler whose time is up."""
+        task = self._tasks.pop(run)
+        self._abandoned.add(task)
+        task.add_done_callback(self._abandoned.discard)
+        task.cancel()
+
+    async def cancel(self) -> None:
+        """Cancel the handlers that still run, and wait for them."""
+        if tasks := list(self._tasks.values()):
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+        if self._abandoned:
+            await asyncio.wait(self._abandoned, timeout=UNWINDING_S)
+
+    async def _call(self, run: Run[Lease]) -> None:
+        worker = self._worker
+        returned = failure = None
+        try:
+            if not worker.begin(run):
+                return
+            if inspect.isawaitable(returned := self._handler(run)):
+                returned = await returned
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            # A child that the handler has forked must leave the job to its parent.
+            if self._owner.inherited:
+                raise
+            failure = error
+            if not isinstance(error, Exception | asyncio.CancelledError):
+                worker.fail(error)
+        finally:
+            self._tasks.pop(run, None)
+        self._owner.check("job")
+        worker.report(run, returned, failure)

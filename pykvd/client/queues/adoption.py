@@ -1,0 +1,762 @@
+r"""Takes over the queues that releases up to 0.15.0 have stored, or still store.
+
+Those releases keep these keys for the *item* `NAME/ITEM`, whose value is the payload:
+
+| key                                     | holds                                                |
+| --------------------------------------- | ---------------------------------------------------- |
+| `__claims/NAME/ITEM`, with a lease      | a worker has the item, or it is delayed              |
+| `__delays/NAME/ITEM`, with a lease      | its put has delayed it                               |
+| `__claims/NAME/attempts/ITEM`           | the attempts, as the key's version                   |
+| `__claims/NAME/returns/ITEM`            | the attempts that do not count, as its version       |
+| `__claims/NAME/repeats/ITEM`            | a count that is no longer used                       |
+| `__failed/NAME/ITEM/REVISION`           | the payload of a dead letter                         |
+| `__failed/NAME\0errors/ITEM/REVISION`   | JSON about that dead letter's error                  |
+
+A client with a namespace put these *helper keys* under the namespace. So they may begin at any
+place of the whole name.
+
+An item is *adopted* by the Txn that takes it: that deletes the item, if no old worker has it, and
+writes a running job. So old and new workers never both run it. All else stays where it is.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import math
+import re
+from collections import deque
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from pykvd.client import errors
+from pykvd.client.core.engine import prefix_of
+from pykvd.client.core.misuse import quoted
+from pykvd.client.core.origins import set_guard
+from pykvd.client.core.view import outside_namespace
+from pykvd.client.queues import layout
+from pykvd.client.queues.layout import Marker, Record
+from pykvd.client.queues.producing import Producer
+from pykvd.client.queues.queue import FIRST_PRIORITY, PAGE, Queue, does_not_fit
+from pykvd.client.runtime.log import jobs_logger
+from pykvd.client.services import batches, calls, paging
+from pykvd.client.services.cancellation import bounded
+from pykvd.client.services.recipe_keys import DELAYED, bookkeeping_prefixes, queue_place
+from pykvd.client.txn import Draft, delete, get, mod_revision, nested, put, version
+from pykvd.client.values import DeadLetter, DeleteResult, KeyValue, QueueCounts
+from pykvd.common import clocks
+from pykvd.common.etcd.holders import is_no_item
+from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
+from pykvd.common.etcd.queue_keys import CLAIMS, DELAYS, FAILED, FOLDER, nested_folder
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.txn import Operation
+    from pykvd.pb import rpc_pb2 as rpc
+
+    Write = Callable[[rpc.TxnRequest], Plan[rpc.TxnResponse]]
+
+NAMESPACES_MAX: Final = 9
+"""In how many namespaces helper keys are looked for, beside the client's; the shortest first."""
+PERMISSIONS_S: Final = 60.0
+"""Seconds until the user's permissions are looked up again."""
+SHORT_SCAN: Final = 200
+"""A scan of up to so many keys is repeated whenever a worker surveys the queue."""
+SCAN_REST: Final = 20
+"""The pause after a longer scan, as a multiple of its duration."""
+AT_ONCE: Final = 16
+"""The most items that one Txn adopts."""
+BYTES_AT_ONCE: Final = 512 << 10
+_ERRORS: Final = b"\0errors/"
+_COUNTERS: Final = b"attempts/", b"returns/", b"repeats/"
+# Matches the ITEM that a queue of 0.8.0 to 0.15.0 makes, without or with a priority. An item that
+# `get` has put back has a suffix.
+_MADE: Final = rb"(?:(?P<plain>\d{34})|(?P<ranked>\d{5}/\d{34})/\d{19})(?:/at-\d+/\d+)?"
+_MADE_ITEM: Final = re.compile(_MADE)
+_MADE_KEY: Final = re.compile(rb"(?P<name>.*?)/" + _MADE, re.DOTALL)
+_PRIORITY: Final = re.compile(rb"\d{5}/")
+# Matches the ITEM of a priority queue of etcd's Go client, and of releases up to 0.7.0.
+_GO_RANKED: Final = re.compile(rb"\d{5}/\d{16}")
+
+
+class Item(NamedTuple):
+    """An item, and whether it is "waiting", "claimed" or "delayed"."""
+
+    pair: KeyValue
+    state: str
+
+
+class Scan(NamedTuple):
+    """What lies under `NAME/`. The pairs have no values."""
+
+    items: list[Item]
+    """The keys that the queue adopts, in the order in which workers get them."""
+    foreign_key: bytes | None
+    """The first key that is left alone, although it may be meant as a job."""
+    size: int
+    """The number of keys that were read."""
+
+
+@dataclass
+class _Known:
+    """What a client remembers of a queue's items."""
+
+    namespaces: dict[bool, tuple[list[bytes] | None, float]] = field(default_factory=dict)
+    """For readers and for writers: the result of `_namespaces`, and until when it is used."""
+    waiting: deque[KeyValue] = field(default_factory=deque)
+    """The items that the last scan found waiting, and that nobody here has tried since."""
+    scan_at: float = -math.inf
+    is_backlog: bool = False
+    """Whether the last scan was long only because so many items were waiting."""
+    at_once: int = AT_ONCE
+    has_warned: bool = False
+
+
+@lru_cache(maxsize=1024)
+def _known(_client: object, _name: bytes, _has_priorities: bool, _inbox: bool) -> _Known:
+    return _Known()
+
+
+def _known_of(queue: Queue) -> _Known:
+    return _known(queue.engine.writers, _whole(queue), queue.has_priorities, queue.inbox)
+
+
+# Keys
+
+
+def _prefix(queue: Queue) -> bytes:
+    return queue.name + b"/"
+
+
+def _whole(queue: Queue) -> bytes:
+    """`NAME/` with the client's namespace."""
+    return prefix_of(queue.engine) + _prefix(queue)
+
+
+def _helpers(queue: Queue, namespace: bytes, kind: bytes) -> bytes:
+    """The whole prefix of the helper keys of one kind, as a client in `namespace` wrote them."""
+    return namespace + kind + _whole(queue)[len(namespace) :]
+
+
+def _within(queue: Queue, namespaces: list[bytes], kind: bytes) -> list[bytes]:
+    """Those prefixes of helper keys that lie in the client's namespace, as the client sees them."""
+    own = prefix_of(queue.engine)
+    return [_helpers(queue, each, kind)[len(own) :] for each in namespaces if each.startswith(own)]
+
+
+def _is_own(item: bytes) -> bool:
+    """Whether an ITEM belongs to this queue, and not to one with a longer name."""
+    return bool(item) and FOLDER not in item and _ERRORS not in item and not nested_folder(item)
+
+
+def _is_adoptable(queue: Queue, pair: KeyValue) -> bool:
+    item = pair.key[len(_prefix(queue)) :]
+    if _MADE_ITEM.fullmatch(item):
+        return True
+    return queue.inbox and _is_own(item) and not is_no_item(pair.key, pair.lease, pair.value)
+
+
+def _is_foreign(pair: KeyValue, item: bytes) -> bool:
+    """Whether a key that the queue does not adopt may yet be meant as a job."""
+    is_others = queue_place(item) or _ERRORS in item or nested_folder(item)
+    return not (is_others or is_no_item(pair.key, pair.lease, b""))
+
+
+def is_old_key(queue: Queue, key: bytes) -> bool:
+    """Whether a key may be that of an item of this queue."""
+    return key.startswith(_prefix(queue)) and _is_own(key[len(_prefix(queue)) :])
+
+
+def queue_name(key: bytes) -> bytes | None:
+    """The name of the queue of which a key is an item or an old dead letter; else None."""
+    namespace, is_failed, rest = key.partition(FAILED)
+    if CLAIMS in key or DELAYS in key or _ERRORS in key:
+        return None
+    item_key = namespace + rest.rpartition(b"/")[0] if is_failed else key
+    if found := _MADE_KEY.fullmatch(item_key):
+        return found["name"]
+    return item_key.rpartition(b"/")[0] or None if is_failed else None
+
+
+def foreign_note(queue: Queue, key: bytes) -> str:
+    """The warning of a key under `NAME/` that the queue leaves alone."""
+    if FOLDER in key[len(queue.name) :]:
+        return f"the queue {quoted(queue.name)} leaves {quoted(key)} alone, as it contains '#/'"
+    return (
+        f"the queue {quoted(queue.name)} leaves {quoted(key)} alone, and any other key under "
+        f"{quoted(_prefix(queue))} that it has not made; if those keys are jobs, have the workers "
+        "open the queue with inbox=True"
+    )
+
+
+def _priority(queue: Queue, item: bytes) -> int:
+    found = _PRIORITY.match(item)
+    is_ranked = queue.has_priorities or _MADE_ITEM.fullmatch(item) or _GO_RANKED.fullmatch(item)
+    return min(int(found[0][:-1]), layout.MAX_PRIORITY) if found and is_ranked else 0
+
+
+def _made_id(item: bytes) -> bytes | None:
+    """The ID of the job for an ITEM that a queue has made."""
+    found = _MADE_ITEM.fullmatch(item)
+    return (found["ranked"] or FIRST_PRIORITY + found["plain"]) if found else None
+
+
+def _id_beginning(priority: int, item: bytes) -> bytes:
+    """For any other ITEM: all of its jobs' IDs but the last 15 digits, which are its revision.
+
+    In place of a time it has a hash, whose first digit 0 sorts it before all new jobs.
+    """
+    digest = int.from_bytes(hashlib.sha256(item).digest()) % 10**18
+    return layout.priority_text(priority) + b"%019d" % digest
+
+
+def id_of(queue: Queue, key: bytes) -> Plan[bytes | None]:
+    """The ID of the latest job that the item `key` has become; None if there is no trace of one."""
+    keys = queue.keys
+    item = key[len(_prefix(queue)) :]
+    if job_id := _made_id(item):
+        beginnings = {job_id}
+    else:
+        (named,) = yield from queue.read(get(keys.name + item))
+        if named:
+            return named[0].value
+        ranked = Queue(queue.engine, queue.name, has_priorities=True)
+        beginnings = {_id_beginning(priority, item) for priority in (0, _priority(ranked, item))}
+    places = [
+        (each, start) for each in (keys.job, keys.result, keys.failed) for start in beginnings
+    ]
+    reads = [get(a + b, prefix=True, descending=True, limit=1, keys_only=True) for a, b in places]
+    found = yield from queue.read(*reads)
+    ids = [
+        each[0].key[len(folder) :] for (folder, _), each in zip(places, found, strict=True) if each
+    ]
+    return max(ids, default=None)
+
+
+# Reading
+
+
+def _namespaces(
+    queue: Queue, *, writes: bool, deadline: float | None = None
+) -> Plan[list[bytes] | None]:
+    """The namespaces whose helper keys the user may use; None if it may not use `NAME/`."""
+    engine = queue.engine
+    known = _known_of(queue).namespaces
+    if writes not in known or engine.clock() >= known[writes][1]:
+        whole = _whole(queue)
+        is_allowed = yield from _permissions(engine, deadline, writes=writes)
+        starts = [each.partition(CLAIMS)[0] for each in bookkeeping_prefixes(whole)[::2]]
+        possible = dict.fromkeys([prefix_of(engine), *starts[:NAMESPACES_MAX]])
+        allowed = [
+            each
+            for each in possible
+            if len(each) < len(whole) - 1 and is_allowed(_helpers(queue, each, CLAIMS))
+        ]
+        known[writes] = allowed if is_allowed(whole) else None, engine.clock() + PERMISSIONS_S
+    return known[writes][0]
+
+
+def _permissions(
+    engine: Engine, deadline: float | None, *, writes: bool
+) -> Plan[Callable[[bytes], bool]]:
+    """Return a test that is False for the whole keys that the user's roles certainly forbid.
+
+    Simply trying a key would leave a denial in the server's audit log.
+    """
+    user = engine.user()
+    granted = []
+    try:
+        if not (user and (yield from calls.auth_status(engine, bounded(engine, deadline))).enabled):
+            return lambda _: True
+        for role in (yield from calls.user_roles(engine, user, bounded(engine, deadline))):
+            if role == "root":
+                return lambda _: True
+            granted += yield from calls.permissions(engine, role, bounded(engine, deadline))
+    except errors.Unavailable:
+        raise
+    except errors.EtcdError:  # such as Unimplemented
+        return lambda _: True
+
+    def is_allowed(key: bytes) -> bool:
+        kinds = {
+            kind for kind, first, end in granted if first <= key and (key < end or end == FROM_KEY)
+        }
+        return "readwrite" in kinds or ("read" in kinds and ("write" in kinds or not writes))
+
+    return is_allowed
+
+
+def _scan_helpers(
+    queue: Queue, namespaces: list[bytes], namespace: bytes, kind: bytes, revision: int
+) -> Plan[list[tuple[bytes, KeyValue]]]:
+    """Read helper keys, each with what follows its prefix. A denial drops their namespace."""
+    prefix = _helpers(queue, namespace, kind)
+    try:
+        found = yield from Queue(outside_namespace(queue.engine), b"").scan(prefix, revision)
+    except errors.PermissionDenied:
+        if kind == CLAIMS and namespace in namespaces:
+            namespaces.remove(namespace)
+        return []
+    return [(each.key[len(prefix) :], each) for each in found]
+
+
+def _state(pair: KeyValue, hiding: list[KeyValue]) -> str:
+    """Whether an item is "waiting", "claimed" or "delayed", given its claims and delays."""
+    # A helper key that is older than its item was left by a deleted item with the same key.
+    live = [each for each in hiding if each.lease and each.create_revision >= pair.create_revision]
+    if not live:
+        return "waiting"
+    is_delay = live[0].create_revision == pair.create_revision or live[0].value == DELAYED
+    return "delayed" if is_delay else "claimed"
+
+
+def _scan_items(queue: Queue, revision: int) -> Plan[tuple[list[KeyValue], bytes | None, int]]:
+    """Return the keys that may be adoptable, the first foreign key, and how many keys were read."""
+    prefix = _prefix(queue)
+    read = get(prefix, prefix=True, limit=paging.FIRST_PAGE, revision=revision, keys_only=True)
+    request = read.request_range
+    pairs = []
+    foreign = None
+    size = 0
+    while request.key < request.range_end:
+        (page,) = yield from queue.read(read)
+        size += len(page)
+        for pair in page:
+            # Only its value tells a double barrier's `ready` from an item, so that is read later.
+            if _is_adoptable(queue, pair._replace(value=b"unread")):
+                pairs.append(pair)
+            elif not foreign and _is_foreign(pair, pair.key[len(prefix) :]):
+                foreign = pair.key
+        if not (page.more and page.kvs):
+            break
+        paging.advance_page(request, page.kvs, PAGE)
+        if place := queue_place(page[-1].key[len(prefix) :]):
+            request.key = prefix_end(prefix + place.queue + FOLDER)
+        if foreign and not queue.inbox:
+            # The other keys may be any amount of data, and a queue's own begin with a digit.
+            request.key = max(request.key, prefix + b"0")
+            request.range_end = prefix + b":"
+    return pairs, foreign, size
+
+
+def scan(queue: Queue, revision: int = 0, *, writes: bool = False) -> Plan[Scan]:
+    """Read all items and their states; none if the user may not."""
+    if (namespaces := (yield from _namespaces(queue, writes=writes))) is None:
+        return Scan([], None, 0)
+    try:
+        pairs, foreign, size = yield from _scan_items(queue, revision)
+    except errors.PermissionDenied:
+        return Scan([], None, 0)
+    hiding: dict[bytes, list[KeyValue]] = {}
+    for namespace in namespaces.copy() if pairs else ():
+        for kind in (CLAIMS, DELAYS):
+            for item, pair in (
+                yield from _scan_helpers(queue, namespaces, namespace, kind, revision)
+            ):
+                hiding.setdefault(_prefix(queue) + item, []).append(pair)
+    if not queue.has_priorities:
+        pairs.sort(key=lambda pair: pair.mod_revision)
+    return Scan(
+        [Item(each, _state(each, hiding.get(each.key, []))) for each in pairs], foreign, size
+    )
+
+
+def counts(queue: Queue, found: Scan, revision: int) -> Plan[QueueCounts]:
+    """Count the items of a scan, and the old dead letters."""
+    states = [each.state for each in found.items]
+    failed = len((yield from _dead_letter_keys(queue, revision)))
+    return QueueCounts(
+        states.count("waiting"), states.count("claimed"), states.count("delayed"), failed
+    )
+
+
+def time_of(queue: Queue, key: bytes) -> int:
+    """When an item was put, in Unix nanoseconds; 0 if its key does not tell."""
+    job_id = _made_id(key[len(_prefix(queue)) :]) or b""
+    return layout.time_in(job_id[layout.PRIORITY_BYTES :])
+
+
+# Taking
+
+
+class _Adoption(NamedTuple):
+    """An item that is waiting, with all that the Txn needs which adopts it."""
+
+    pair: KeyValue
+    job_id: bytes
+    record: Record
+    removal: Draft
+    """Deletes the item and its counters, if nothing has happened to it."""
+    is_name_used: bool
+
+
+class OldItems:
+    """The waiting items of a queue, for a caller that takes jobs."""
+
+    def __init__(self, queue: Queue) -> None:
+        self._queue = queue
+        self._known = _known_of(queue)
+        self._too_large: set[tuple[bytes, int]] = set()
+
+    def reads(self, deadline: float | None) -> Plan[list[Operation]]:
+        """The read, if the user may make it, that tells whether there is a key under `NAME/`."""
+        if (yield from _namespaces(self._queue, writes=True, deadline=deadline)) is None:
+            return []
+        return [get(_prefix(self._queue), prefix=True, limit=1, keys_only=True)]
+
+    def note_denial(self) -> None:
+        """Leave `NAME/` alone for a while."""
+        self._known.namespaces[True] = None, self._queue.engine.clock() + PERMISSIONS_S
+
+    def refresh(self, *, is_any: bool) -> Plan[None]:
+        """Scan the items if there are any, unless a long scan was made a short time ago."""
+        known = self._known
+        clock = self._queue.engine.clock
+        began = clock()
+        if not is_any:
+            known.waiting.clear()
+            known.scan_at = -math.inf
+        elif began >= known.scan_at or (known.is_backlog and not known.waiting):
+            found = yield from scan(self._queue, writes=True)
+            waiting = [each.pair for each in found.items if each.state == "waiting"]
+            known.waiting = deque(
+                each for each in waiting if (each.key, each.mod_revision) not in self._too_large
+            )
+            known.is_backlog = 2 * len(known.waiting) > found.size
+            rest = SCAN_REST * (clock() - began) if found.size > SHORT_SCAN else 0
+            known.scan_at = began + rest
+            if found.foreign_key and not known.has_warned:
+                known.has_warned = True
+                jobs_logger().warning("%s", foreign_note(self._queue, found.foreign_key))
+
+    def first_priority(self) -> bytes | None:
+        """The priority of the first waiting item, as IDs begin with it; None if there is none."""
+        try:
+            return self._priority_of(self._known.waiting[0])
+        except IndexError:
+            return None
+
+    def _priority_of(self, pair: KeyValue) -> bytes:
+        queue = self._queue
+        item = pair.key[len(_prefix(queue)) :]
+        return layout.priority_text(_priority(queue, item) if queue.has_priorities else 0)
+
+    def take(self, write: Write, run: bytes | None, count: int) -> Plan[list[tuple[Marker, bytes]]]:
+        """Adopt up to `count` items of the first priority, with their markers under `run`.
+
+        Without that prefix of a worker, the items are only deleted.
+        """
+        known = self._known
+        try:
+            chosen = yield from self._choose(min(count, known.at_once))
+            return (yield from self._adopt(write, run, chosen)) if chosen else []
+        except BaseException:
+            # The items that were tried may still be waiting, and must keep their places.
+            known.scan_at = self._queue.hints.upkeep_at = -math.inf
+            raise
+
+    def _choose(self, count: int) -> Plan[list[_Adoption]]:
+        """Read the first items that are still waiting; other workers may have taken many."""
+        waiting = self._known.waiting
+        priority = self.first_priority()
+        many = count
+        found: list[_Adoption] = []
+        while not found and priority and self.first_priority() == priority:
+            pairs: list[KeyValue] = []
+            with contextlib.suppress(IndexError):  # another thread has taken the last one
+                while len(pairs) < many and self.first_priority() == priority:
+                    pairs.append(waiting.popleft())
+            found = yield from _read_adoptions(self._queue, [each.key for each in pairs])
+            many = min(2 * many, 4 * AT_ONCE)
+            waiting = self._known.waiting
+        size = 0
+        for at, each in enumerate(found):
+            size += len(each.pair.value)
+            if at == count or (at and size > BYTES_AT_ONCE):
+                waiting.extendleft(later.pair._replace(value=b"") for later in reversed(found[at:]))
+                return found[:at]
+        return found
+
+    def _adopt(
+        self, write: Write, run: bytes | None, chosen: list[_Adoption]
+    ) -> Plan[list[tuple[Marker, bytes]]]:
+        queue = self._queue
+        for each in chosen:
+            if each.is_name_used:
+                # The item is a put of that name, whose job must not run twice at once.
+                priority = _priority(queue, each.record.name or b"")
+                deadline = queue.engine.deadline(None)
+                producer = Producer(queue, priority, 0)
+                yield from producer.try_named(each.pair.value, each.record, each.removal, deadline)
+                queue.hints.upkeep_at = -math.inf
+        if not (chosen := [each for each in chosen if not each.is_name_used]):
+            return []
+        request = Draft().then(*(nested(self._adopting(each, run)) for each in chosen)).request
+        try:
+            response = yield from write(request)
+        except (errors.EtcdError, ValueError) as error:
+            if isinstance(error, errors.NoSpace) or not does_not_fit(error):
+                raise
+            self._note_refusal(chosen, error)
+            return []
+        place = run or queue.keys.ready
+        revision = response.header.revision
+        return [
+            (Marker(place + each.job_id, each.job_id, revision, each.record), each.pair.value)
+            for each, done in zip(chosen, response.responses, strict=False)
+            if done.response_txn.succeeded
+        ]
+
+    def _adopting(self, item: _Adoption, run: bytes | None) -> Draft:
+        keys = self._queue.keys
+        draft = item.removal
+        if run:
+            draft.then(put(keys.job + item.job_id, item.pair.value, lease=item.pair.lease or None))
+            draft.then(put(run + item.job_id, item.record.encode()))
+            if name := item.record.name:
+                draft.when(version(keys.name + name) == 0).then(put(keys.name + name, item.job_id))
+        return draft
+
+    def _note_refusal(self, chosen: list[_Adoption], error: Exception) -> None:
+        known = self._known
+        if len(chosen) > 1:
+            known.at_once = len(chosen) // 2
+            known.waiting.extendleft(each.pair._replace(value=b"") for each in reversed(chosen))
+            return
+        pair = chosen[0].pair
+        self._too_large.add((pair.key, pair.mod_revision))
+        text = "cannot take %s, which stays for get() or a higher request limit: %s"
+        jobs_logger().warning(text, quoted(pair.key), str(error))
+
+
+def _read_adoptions(queue: Queue, keys: list[bytes]) -> Plan[list[_Adoption]]:
+    """Read items with their helper keys, and return those that are waiting."""
+    namespaces = (yield from _namespaces(queue, writes=True)) or []
+    own = prefix_of(queue.engine)
+    claims = [_helpers(queue, each, CLAIMS) for each in namespaces]
+    # For each item: itself, its name, and in each namespace its claim and two counters.
+    prefixes = [_whole(queue), own + queue.keys.name, *claims]
+    prefixes += [each + counter for each in claims for counter in _COUNTERS[:2]]
+    items = [key[len(_prefix(queue)) :] for key in keys]
+    wanted = [prefix + item for item in items for prefix in prefixes]
+    found = iter((yield from batches.read(outside_namespace(queue.engine), wanted, 0, None)))
+    adoptions = []
+    for key, item in zip(keys, items, strict=True):
+        pair, named, *helpers = (next(found) for _ in prefixes)
+        hiding, counters = helpers[: len(claims)], helpers[len(claims) :]
+        pair = pair and pair._replace(key=key)
+        if not (pair and _is_adoptable(queue, pair)):
+            continue
+        if _state(pair, [each for each in hiding if each]) != "waiting":
+            continue
+        removal = Draft().when(mod_revision(key) == pair.mod_revision).then(delete(key))
+        compared = zip(prefixes[2:], helpers, strict=True)
+        for prefix, helper in compared:
+            condition = mod_revision(prefix + item) == (helper.mod_revision if helper else 0)
+            if own:
+                set_guard(condition, b"")  # keeps the namespace off the whole key
+            removal.when(condition)
+        if any(helpers) or pair.version > 1:
+            for prefix in _within(queue, namespaces, CLAIMS):
+                removal.then(*(delete(prefix + each + item) for each in (b"", *_COUNTERS)))
+        used = [_attempts(pair, *each) for each in zip(counters[::2], counters[1::2], strict=True)]
+        record = Record(*max(used, default=(0, 0)), old_key=item)
+        if not (job_id := _made_id(item)):
+            job_id = _id_beginning(_priority(queue, item), item) + b"%015d" % pair.mod_revision
+            record = record._replace(name=item, since=clocks.time_ns())
+        adoptions.append(_Adoption(pair, job_id, record, removal, bool(named and record.name)))
+    return adoptions
+
+
+def _attempts(
+    pair: KeyValue, attempts: KeyValue | None, returns: KeyValue | None
+) -> tuple[int, int]:
+    """The attempts that an item has used, and its failures under claims without a limit."""
+    # A put of the item was a new job, unless `progress` made it and wrote `returns` with it.
+    is_confirmed = returns is not None and returns.mod_revision >= pair.mod_revision
+    is_older = any(
+        each and each.create_revision < pair.mod_revision for each in (attempts, returns)
+    )
+    if is_older and not is_confirmed:
+        return 0, 0
+    # Each failure under a claim without a limit has raised both the version and the value.
+    unlimited = int(returns.value[:9]) if returns and returns.value.isdigit() else 0
+    given_back = max(returns.version - unlimited, 0) if returns else 0
+    return max((attempts.version if attempts else 0) - given_back, 0), unlimited
+
+
+# Removing
+
+
+def cancel(queue: Queue, key: bytes) -> Plan[bool]:
+    """Delete an item or its dead letters; return whether it was waiting or delayed.
+
+    Raises ValueError if the key holds something that the queue leaves alone.
+    """
+    if (namespaces := (yield from _namespaces(queue, writes=True))) is None:
+        return False
+    item = key[len(_prefix(queue)) :]
+    (found,) = yield from queue.read(get(key))
+    if found and not _is_adoptable(queue, found[0]):
+        raise ValueError(f"key: {foreign_note(queue, key)}")
+    if not found and _made_id(item):
+        # An interrupted `get` has put its item back under such a key.
+        (found,) = yield from queue.read(get(key + b"/at-", prefix=True, limit=1))
+    if not found:
+        letters = yield from _dead_letter_keys(queue, 0, item + b"/")
+        own = [each for each in letters if _failed_item(queue, each) == item]
+        yield from _delete(queue, own + [_error_key(queue, each) for each in own])
+        return False
+    pair = found[0]
+    item = pair.key[len(_prefix(queue)) :]
+    claims = [_helpers(queue, each, CLAIMS) + item for each in namespaces]
+    hiding = yield from batches.read(outside_namespace(queue.engine), claims, 0, None)
+    draft = Draft().when(mod_revision(pair.key) == pair.mod_revision).then(delete(pair.key))
+    for claim_key, claim in zip(claims, hiding, strict=True):
+        condition = mod_revision(claim_key) == (claim.mod_revision if claim else 0)
+        if prefix_of(queue.engine):
+            set_guard(condition, b"")
+        draft.when(condition)
+    draft.then(*(delete(each + item) for each in _helper_prefixes(queue, namespaces)))
+    if not (yield from queue.commit(draft)):
+        return (yield from cancel(queue, key))
+    return _state(pair, [each for each in hiding if each]) != "claimed"
+
+
+def _helper_prefixes(queue: Queue, namespaces: list[bytes]) -> list[bytes]:
+    """The prefixes of an item's claims, counters and delays that the client can delete."""
+    claims = _within(queue, namespaces, CLAIMS)
+    counters = [each + counter for each in claims for counter in _COUNTERS]
+    return [*claims, *counters, *_within(queue, namespaces, DELAYS)]
+
+
+def clear(queue: Queue) -> Plan[int]:
+    """Delete all items and old dead letters with their helper keys; return their number."""
+    if (namespaces := (yield from _namespaces(queue, writes=True))) is None:
+        return 0
+    keys = [each.pair.key for each in (yield from scan(queue, writes=True)).items]
+    if queue.inbox:
+        pairs = yield from batches.read(queue.engine, keys, 0, None)
+        keys = [each.key for each in pairs if each and _is_adoptable(queue, each)]
+    letters = yield from _dead_letter_keys(queue, 0)
+    count = yield from _delete(queue, keys + letters)
+    items = {key[len(_prefix(queue)) :] for key in keys}
+    helpers = [_error_key(queue, each) for each in letters]
+    with contextlib.suppress(errors.PermissionDenied):
+        for prefix in _helper_prefixes(queue, namespaces) if items else ():
+            found = yield from queue.scan(prefix, keys_only=True)
+            helpers += [each.key for each in found if each.key[len(prefix) :] in items]
+        yield from _delete(queue, helpers)
+    return count
+
+
+def _delete(queue: Queue, keys: list[bytes]) -> Plan[int]:
+    deleted = 0
+
+    def send(some: slice, _: int) -> Plan[None]:
+        nonlocal deleted
+        done = yield from queue.commit(Draft().then(*map(delete, keys[some])))
+        deleted += sum(each.deleted for each in done.responses if isinstance(each, DeleteResult))
+
+    yield from batches.in_batches(queue.engine, [*map(len, keys)], send, lambda most: most)
+    return deleted
+
+
+# Dead letters
+
+
+def _failed_prefixes(queue: Queue) -> Plan[list[bytes]]:
+    return _within(queue, (yield from _namespaces(queue, writes=False)) or [], FAILED)
+
+
+def _failed_item(queue: Queue, key: bytes) -> bytes | None:
+    """The ITEM of an old dead letter; None if the key is none of this queue."""
+    namespace, is_failed, rest = key.partition(FAILED)
+    item_key, _, revision = (namespace + rest).rpartition(b"/")
+    is_own = is_failed and revision.isdigit() and is_old_key(queue, item_key)
+    return item_key[len(_prefix(queue)) :] if is_own and len(namespace) < len(queue.name) else None
+
+
+def is_dead_letter(queue: Queue, key: bytes) -> bool:
+    """Whether a key has the form of an old dead letter of this queue."""
+    return _failed_item(queue, key) is not None
+
+
+def _error_key(queue: Queue, key: bytes) -> bytes:
+    end = len(FAILED) + len(queue.name)
+    return key[:end] + _ERRORS + key[end + 1 :]
+
+
+def _dead_letter_keys(queue: Queue, revision: int, beginning: bytes = b"") -> Plan[list[bytes]]:
+    keys = []
+    for prefix in (yield from _failed_prefixes(queue)):
+        with contextlib.suppress(errors.PermissionDenied):
+            found = yield from queue.scan(prefix + beginning, revision, keys_only=True)
+            keys += [each.key for each in found if is_dead_letter(queue, each.key)]
+    return keys
+
+
+def _with_errors(queue: Queue, pairs: list[KeyValue]) -> Plan[list[DeadLetter]]:
+    letters = [DeadLetter(*each) for each in pairs]
+    for letter in letters:
+        item = _failed_item(queue, letter.key) or b""
+        letter.name = None if _made_id(item) else re.sub(rb"/at-\d+/[^/]*\Z", b"", item)
+    with contextlib.suppress(errors.PermissionDenied):
+        keys = [_error_key(queue, each.key) for each in pairs]
+        found = yield from batches.read(queue.engine, keys, 0, None)
+        for letter, record in zip(letters, found, strict=True):
+            fields = layout.decode_fields(record.value) if record else {}
+            letter.error = layout.text_in(fields, "error")
+            letter.host = layout.text_in(fields, "host")
+            letter.pid = layout.number_in(fields, "pid") or None
+    return letters
+
+
+class OldDeadLetters:
+    """Reads the old dead letters in pages."""
+
+    def __init__(self, queue: Queue) -> None:
+        self._queue = queue
+        self._reads: list[Operation] | None = None
+        self.has_more = True
+
+    def next_page(self) -> Plan[list[DeadLetter]]:
+        """The next dead letters; a page may be empty."""
+        queue = self._queue
+        if self._reads is None:
+            prefixes = yield from _failed_prefixes(queue)
+            self._reads = [get(each, prefix=True, limit=paging.FIRST_PAGE) for each in prefixes]
+        pairs: list[KeyValue] = []
+        if self._reads:
+            has_more = False
+            with contextlib.suppress(errors.PermissionDenied):
+                (page,) = yield from queue.read(self._reads[0])
+                pairs = page.kvs
+                has_more = page.more and bool(pairs)
+            if has_more:
+                paging.advance_page(self._reads[0].request_range, pairs, PAGE)
+            else:
+                del self._reads[0]
+        self.has_more = bool(self._reads)
+        return (yield from _with_errors(queue, [e for e in pairs if is_dead_letter(queue, e.key)]))
+
+
+def dead_letter_of(queue: Queue, key: bytes) -> Plan[DeadLetter | None]:
+    """The last old dead letter of the item `key`."""
+    item = key[len(_prefix(queue)) :]
+    keys = yield from _dead_letter_keys(queue, 0, item + b"/")
+    own = [each for each in keys if _failed_item(queue, each) == item]
+    found = [each for each in (yield from batches.read(queue.engine, own, 0, None)) if each]
+    letters = yield from _with_errors(queue, found)
+    return max(letters, key=lambda each: each.create_revision, default=None)
+
+
+def revival(queue: Queue, pair: KeyValue) -> Plan[tuple[DeadLetter, int, Draft]]:
+    """Return an old dead letter, its priority, and the deletion of the key with its error."""
+    (letter,) = yield from _with_errors(queue, [pair])
+    also = Draft().then(delete(_error_key(queue, pair.key))) if letter.error else Draft()
+    return letter, _priority(queue, _failed_item(queue, pair.key) or b""), also

@@ -1,0 +1,201 @@
+"""`claim`: a worker with one slot, which lives for one job."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from functools import partial
+from typing import TYPE_CHECKING, Final, Generic
+
+from pykvd.client import errors
+from pykvd.client.core.misuse import quoted, warn_once
+from pykvd.client.queues import dead_letters, endings
+from pykvd.client.queues.registration import Registration
+from pykvd.client.queues.search import Search
+from pykvd.client.recipes.session import L
+from pykvd.client.services.cancellation import GRACE, undo
+from pykvd.client.txn import delete, get
+
+if TYPE_CHECKING:
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.queues.endings import Ending, RetryPolicy
+    from pykvd.client.queues.layout import Marker
+    from pykvd.client.queues.queue import Queue
+    from pykvd.client.queues.taking import Taken
+    from pykvd.client.recipes.session import Session
+    from pykvd.client.txn import Condition
+
+MANY_ATTEMPTS: Final = 10
+"""A claim warns from this many unlimited attempts on."""
+
+
+class Claim(Generic[L]):
+    """One `with` block of a claim; an `acquisitions.Recipe`."""
+
+    def __init__(self, queue: Queue, session: Session[L], policy: RetryPolicy) -> None:
+        self._queue = queue
+        self._session = session
+        self._policy = policy
+        self._worker: Registration[L] | None = None
+        self._marker: Marker | None = None
+        self.key = b""
+        self.name: bytes | None = None
+        self.attempt = 0
+        self.acquired = False
+        """Whether the `with` block has begun and not ended, even if the job was given back."""
+        self.has_begun = False
+        """Whether the block has got the job, which has then used an attempt."""
+        self.was_lost = False
+        """Whether the ending has found that the claim had been lost."""
+
+    @property
+    def has_job(self) -> bool:
+        """Whether this process has claimed a job, and not released it since."""
+        return bool(self._marker and self._worker and not self._worker.session.inherited)
+
+    def held(self) -> Condition:
+        """A condition that holds while this claim has the job."""
+        is_held = self.has_job and self._worker and self._worker.is_kept
+        return self._session.guard(endings.held(self._marker if is_held else None, self._queue))
+
+    def begin(self, deadline: float | None, *, blocking: bool) -> Plan[bytes]:
+        """Claim the first free job, or wait for one; raises QueueEmpty."""
+        search = Search(self._queue, self._policy.spread)
+        attempt = partial(self._try, search, deadline)
+        try:
+            job = yield from search.first(attempt, deadline, blocking=blocking)
+        except GeneratorExit:
+            raise
+        except BaseException as failure:
+            yield from self._give_up(failure, deadline)
+            raise
+        self._marker = marker = job.marker
+        self.key = self._queue.key_of(marker)
+        self.name = marker.record.name
+        self.attempt = self._policy.attempt_of(marker.record)
+        self.acquired = True
+        if self.attempt >= MANY_ATTEMPTS and not (self._policy.attempts or self._policy.has_delay):
+            text = (
+                f"the item {quoted(self.key)} has come {self.attempt} times, and will for as long "
+                "as it fails; give claim() attempts= to set it aside, or retry_delay= to let other "
+                "items pass"
+            )
+            warn_once(self._queue.engine, "attempts", self._queue.name, text)
+        return job.payload
+
+    def _try(self, search: Search, deadline: float | None) -> Plan[Taken | None]:
+        if self._worker and not self._worker.is_kept:
+            yield from self._leave(deadline)
+        worker = self._worker = self._worker or Registration(self._queue, self._session, 1)
+        try:
+            for job in (yield from search.take(worker, 1, [], deadline)):
+                if not self._policy.is_used_up(job.marker.record.attempts):
+                    return job
+                failure = endings.Failure(job.marker, dead_letters.NO_REPORT)
+                _raise_refusal((yield from endings.store(self._queue, [failure], deadline)))
+            if search.expects_job:
+                return None  # the next try follows at once, under the same lease
+        except errors.LeaseLost:
+            pass
+        except errors.Unavailable as error:
+            # A write may have taken a job, which leaving gives back: now, or before the next try.
+            worker.let_go()
+            if isinstance(error, TimeoutError) or not error.maybe_applied:
+                raise
+        yield from self._leave(deadline)
+        return None
+
+    def progress(self, data: bytes) -> Plan[bool]:
+        """Replace the job's payload; False if the claim is lost, or the name was put again."""
+        if not (self.has_job and self._marker and self._worker):
+            raise RuntimeError("the claim has no item")
+        return endings.save_progress(self._queue, self._marker, self._worker.is_alive(), data)
+
+    def ending(
+        self, *, has_failed: bool, failure: BaseException | None
+    ) -> tuple[Ending | None, Exception | None]:
+        """Return how the block ends the job, and the error of `retry_delay` if that raised."""
+        if not (self.has_job and self._marker):
+            return None, None
+        if has_failed:
+            return self._policy.after(self._marker, failure, reports=False)
+        return endings.Success(self._marker), None
+
+    def end(self, ending: Ending | None) -> Plan[None]:
+        """End the block."""
+        self.acquired = False
+        self.was_lost = False
+        if ending:
+            yield from self._release(ending)
+
+    def give_back(self) -> Plan[None]:
+        """Free the job at once, without using an attempt."""
+        assert self._marker is not None
+        self.has_begun = False
+        return self._release(endings.given_back(self._marker))
+
+    def abandon(self) -> Plan[None]:
+        """Give up the claim without an ending. A job whose block has begun has used its attempt."""
+        self.acquired = False
+        return self._give_up(None, None)
+
+    def _release(self, ending: Ending) -> Plan[None]:
+        worker = self._worker
+        assert worker is not None
+        self._marker = None
+        self.was_lost = not worker.is_kept
+        try:
+            yield from self._queue.explained(self._store(worker, ending))
+        except GeneratorExit:
+            raise
+        except BaseException as failure:
+            self._marker = ending.marker
+            yield from self._give_up(failure, None)
+            raise
+        if not isinstance(ending, endings.Success):
+            self._queue.hints.upkeep_at = -math.inf
+
+    def _store(self, worker: Registration[L], ending: Ending) -> Plan[None]:
+        queue = self._queue
+        doubts: list[bool] = []
+        if not isinstance(ending, endings.Failure):
+            # As a rule, one write ends both the job and the worker.
+            draft = yield from endings.transaction(queue, ending, None)
+            draft.when(worker.is_alive()).then(delete(worker.key)).otherwise(get(worker.key))
+            done = yield from queue.move(draft, in_doubt=partial(doubts.append, True))
+            if done:
+                return (yield from worker.note_left())
+            self.was_lost |= not (done.responses[0] or doubts)
+        outcomes = yield from endings.store(queue, [ending])
+        _raise_refusal(outcomes)
+        # After a lost response, it may be our own first attempt that has moved the marker.
+        self.was_lost |= not (outcomes[0] or doubts)
+        with contextlib.suppress(errors.EtcdError):
+            yield from worker.leave()
+        return None
+
+    def _leave(self, deadline: float | None) -> Plan[None]:
+        if self._worker:
+            yield from self._worker.leave((), deadline)
+            self._worker = None
+
+    def _give_up(self, failure: BaseException | None, deadline: float | None) -> Plan[None]:
+        """Leave at once if servers respond, else in the background."""
+        engine = self._queue.engine
+        worker, self._worker = self._worker, None
+        running = [self._marker.key] if self._marker and self.has_begun else []
+        self._marker = None
+        if worker and worker.may_exist and not worker.session.inherited:
+            self._queue.hints.upkeep_at = -math.inf
+            worker.let_go()
+
+            def leave(timeout: float) -> Plan[None]:
+                return worker.leave(running, engine.clock() + timeout - GRACE)
+
+            yield from undo(engine, leave, failure, deadline)
+
+
+def _raise_refusal(outcomes: list[bool | Exception]) -> None:
+    for outcome in outcomes:
+        if isinstance(outcome, Exception):
+            raise outcome

@@ -1,0 +1,154 @@
+"""Dead letters: jobs whose last attempt has failed, each in one key with the report of why."""
+
+from __future__ import annotations
+
+import os
+import socket
+import traceback
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from pykvd.client.core.misuse import quoted
+from pykvd.client.queues import adoption, layout
+from pykvd.client.queues.layout import Record
+from pykvd.client.queues.producing import Producer, holder_of
+from pykvd.client.queues.queue import PAGE
+from pykvd.client.services import paging
+from pykvd.client.services.error_texts import error_text, without_secrets
+from pykvd.client.txn import Draft, delete, get, mod_revision
+from pykvd.client.values import DeadLetter, KeyValue
+
+if TYPE_CHECKING:
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.queues.queue import Queue
+
+TRACEBACK_MAX: Final = 8000
+"""The most characters of a traceback that a dead letter keeps."""
+
+
+class Report(NamedTuple):
+    """Why and where a job's last attempt has failed."""
+
+    error: str | None = None
+    traceback: str | None = None
+    host: str | None = None
+    pid: int | None = None
+
+
+NO_REPORT: Final = Report("the last attempt has reported no error; its worker may have died")
+"""The report of a job that a worker takes with its attempts used up."""
+
+
+def report_of(failure: BaseException | None) -> Report:
+    """The report of an exception in this process; an empty one for None."""
+    if failure is None:
+        return Report()
+    text = without_secrets("".join(traceback.format_exception(failure)))
+    if len(text) > TRACEBACK_MAX:
+        # The first cause stands at the beginning, and the exception itself at the end.
+        gap = "\n[...]\n"
+        half = (TRACEBACK_MAX - len(gap)) // 2
+        text = text[:half] + gap + text[-half:]
+    return Report(error_text(failure), text, socket.gethostname(), os.getpid())
+
+
+def encode(report: Report, record: Record, payload: bytes) -> bytes:
+    """The value of a dead letter's key."""
+    return layout.encode_fields({**report._asdict(), "name": record.name}) + b"\n" + payload
+
+
+def decode(pair: KeyValue) -> DeadLetter:
+    """The dead letter in a key under `failed/`."""
+    line, _, payload = pair.value.partition(b"\n")
+    fields = layout.decode_fields(line)
+    letter = DeadLetter(*pair._replace(value=payload if fields else pair.value))
+    letter.error = layout.text_in(fields, "error")
+    letter.traceback = layout.text_in(fields, "traceback")
+    letter.host = layout.text_in(fields, "host")
+    letter.pid = layout.number_in(fields, "pid") or None
+    letter.name = layout.bytes_in(fields, "name")
+    return letter
+
+
+class Pages:
+    """Reads a queue's dead letters in pages, without those that come after the first page."""
+
+    def __init__(self, queue: Queue) -> None:
+        self._queue = queue
+        self._old = adoption.OldDeadLetters(queue)
+        self._request = get(queue.keys.failed, prefix=True, limit=paging.FIRST_PAGE)
+        self._revision = 0
+        self.has_more = True
+
+    def next_page(self) -> Plan[list[DeadLetter]]:
+        """The next dead letters, in the order of their keys; a page may be empty."""
+        return self._queue.explained(self._next_page())
+
+    def _next_page(self) -> Plan[list[DeadLetter]]:
+        if not self._revision:
+            (first,) = yield from self._queue.read(get(self._queue.keys.failed, count_only=True))
+            self._revision = first.revision
+        if self._old.has_more:
+            letters = yield from self._old.next_page()
+        else:
+            # Each page is read at the newest revision, because the first may be compacted by now.
+            (page,) = yield from self._queue.read(self._request)
+            self.has_more = page.more and bool(page.kvs)
+            if self.has_more:
+                paging.advance_page(self._request.request_range, page.kvs, PAGE)
+            letters = [decode(each) for each in page]
+        return [each for each in letters if each.create_revision <= self._revision]
+
+
+def read(queue: Queue, limit: int) -> Plan[list[DeadLetter]]:
+    """Return the dead letters, or the first `limit` of them."""
+    pages = Pages(queue)
+    letters: list[DeadLetter] = []
+    while pages.has_more and not 0 < limit <= len(letters):
+        letters += yield from pages.next_page()
+    return letters[: limit or None]
+
+
+def put_back(queue: Queue, letter: object) -> Plan[bool]:
+    """As `retry`, for what `read` has returned; raises TypeError or ValueError."""
+    if not isinstance(letter, KeyValue):
+        raise TypeError(f"item: expected one of failed(), got {type(letter).__name__}")
+    if not is_key_of(queue, letter.key):
+        raise ValueError(f"item: {quoted(letter.key)} is not a failed item of this queue")
+    return retry(queue, letter.key, letter.value if isinstance(letter, DeadLetter) else None)
+
+
+def is_key_of(queue: Queue, key: bytes) -> bool:
+    """Whether a key has the form of this queue's dead letters."""
+    return bool(layout.id_in(key, queue.keys.failed)) or adoption.is_dead_letter(queue, key)
+
+
+def retry(queue: Queue, key: bytes, payload: bytes | None = None) -> Plan[bool]:
+    """Make a dead letter a new job, behind those of its priority, and with another `payload`.
+
+    Returns False, and changes nothing, if the dead letter is gone or a newer job has its name.
+    """
+    return queue.explained(_retry(queue, key, payload))
+
+
+def _retry(queue: Queue, key: bytes, payload: bytes | None) -> Plan[bool]:
+    deadline = queue.engine.deadline(None)
+    if not is_key_of(queue, key):
+        return False
+    (found,) = yield from queue.read(get(key), deadline=deadline)
+    if not found:
+        return False
+    if job_id := layout.id_in(key, queue.keys.failed):
+        letter = decode(found[0])
+        priority = min(int(job_id.partition(b"/")[0]), layout.MAX_PRIORITY)
+        also = Draft()
+    else:
+        letter, priority, also = yield from adoption.revival(queue, found[0])
+    if letter.name:
+        holder, is_free = yield from holder_of(queue, letter.name, deadline)
+        if holder:
+            return False
+        also.request.MergeFrom(is_free.request)
+    also.when(mod_revision(key) == letter.mod_revision).then(delete(key))
+    data = letter.value if payload is None else payload
+    adding = Producer(queue, priority, 0).add(data, Record(name=letter.name), also, deadline)
+    return (yield from adding) is not None

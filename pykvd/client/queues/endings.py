@@ -1,0 +1,230 @@
+"""Ends the run of a job: by success, by another attempt, or by a dead letter.
+
+Each ending compares the run marker's revision. For a named job it also compares the name's key,
+which each put writes: a name that is newer than the marker means that the job must run again.
+"""
+
+from __future__ import annotations
+
+import inspect
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from pykvd.client import errors
+from pykvd.client.core.misuse import quoted
+from pykvd.client.inputs import arguments
+from pykvd.client.queues import dead_letters, layout, removal
+from pykvd.client.queues.layout import Marker, Record
+from pykvd.client.queues.queue import Queue, delay_seconds
+from pykvd.client.runtime.log import jobs_logger
+from pykvd.client.txn import Draft, delete, get, mod_revision, never, put, version
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.txn import Condition, Operation
+    from pykvd.common.clocks import Duration
+
+    RetryDelay = Duration | Callable[[int], Duration]
+
+
+class Success(NamedTuple):
+    """The job is deleted; with a `ttl`, its encoded `result` is stored."""
+
+    marker: Marker
+    result: bytes = b""
+    ttl: int = 0
+
+
+class Requeue(NamedTuple):
+    """The job waits again with this `record`, after `delay` seconds."""
+
+    marker: Marker
+    record: Record
+    delay: float = 0
+
+
+class Failure(NamedTuple):
+    """The job becomes a dead letter."""
+
+    marker: Marker
+    report: dead_letters.Report
+
+
+Ending = Success | Requeue | Failure
+POSTPONEMENT: Final = 60
+"""Seconds for which a job is delayed if its dead letter does not fit."""
+
+
+def given_back(marker: Marker, delay: float = 0) -> Requeue:
+    """The ending that uses no attempt."""
+    return Requeue(marker, marker.record, delay)
+
+
+class RetryPolicy:
+    """Decides what follows a failed attempt; raises TypeError or ValueError."""
+
+    def __init__(self, attempts: int | None, retry_delay: RetryDelay) -> None:
+        self.attempts = 0 if attempts is None else arguments.integer("attempts", attempts, 1)
+        """The limit of attempts; 0 for none."""
+        if inspect.iscoroutinefunction(retry_delay):
+            raise TypeError("retry_delay: expected a plain function")
+        self._delay = (
+            retry_delay if callable(retry_delay) else delay_seconds("retry_delay", retry_delay)
+        )
+        self.has_delay = bool(self._delay)
+
+    def attempt_of(self, record: Record) -> int:
+        """The number of the attempt that a job's run is, from 1."""
+        return record.attempts + 1 + (0 if self.attempts else record.unlimited)
+
+    def is_used_up(self, attempts: int) -> bool:
+        """Whether a job may not run again after so many attempts."""
+        return 0 < self.attempts <= attempts
+
+    def spread(self, record: Record) -> float:
+        """The seconds over which the jobs of a dead worker come back."""
+        try:
+            return self._delay_after(record)
+        except Exception:  # noqa: BLE001 - a failed attempt raises it; these jobs must not wait
+            return 0
+
+    def _delay_after(self, record: Record) -> float:
+        """The delay after a job's present attempt. Raises what the program's function raises."""
+        if self.is_used_up(record.attempts + 1):
+            return 0
+        if callable(self._delay):
+            return delay_seconds("retry_delay", self._delay(self.attempt_of(record)))
+        return self._delay
+
+    def after(
+        self, marker: Marker, failure: BaseException | None, *, reports: bool
+    ) -> tuple[Ending, Exception | None]:
+        """Return the ending of a failed attempt, and the error of `retry_delay` if that raised.
+
+        With `reports`, a dead letter tells of any exception, and not only of GiveUp.
+        """
+        record = marker.record
+        gives_up = isinstance(failure, errors.GiveUp)
+        if gives_up or self.is_used_up(record.attempts + 1):
+            report = dead_letters.report_of(failure if reports or gives_up else None)
+            return Failure(marker, report), None
+        if self.attempts:
+            counted = record._replace(attempts=record.attempts + 1)
+        else:
+            counted = record._replace(unlimited=record.unlimited + 1)
+        try:
+            if isinstance(failure, errors.Retry) and failure.after is not None:
+                return Requeue(marker, counted, delay_seconds("after", failure.after)), None
+            return Requeue(marker, counted, self._delay_after(record)), None
+        except Exception as error:  # noqa: BLE001 - the caller raises it, once the job is free
+            return Requeue(marker, counted), error
+
+
+def held(marker: Marker | None, queue: Queue) -> Condition:
+    """A condition that holds until a run ends; never without a marker."""
+    return mod_revision(marker.key) == marker.revision if marker else never(queue.keys.base)
+
+
+def save_progress(queue: Queue, marker: Marker, is_alive: Condition, data: bytes) -> Plan[bool]:
+    """Replace a running job's payload; False if the run has ended, or its name was put again."""
+    key = queue.keys.job + marker.job_id
+    draft = _guarded(queue, marker).when(is_alive, version(key) > 0)
+    return (yield from queue.commit(draft.then(put(key, data, ignore_lease=True)))).succeeded
+
+
+def transaction(queue: Queue, ending: Success | Requeue, deadline: float | None) -> Plan[Draft]:
+    """Build the Txn of an ending, which applies if nothing has happened to the job meanwhile."""
+    marker = ending.marker
+    draft = _guarded(queue, marker).then(delete(marker.key))
+    if isinstance(ending, Success):
+        return draft.then(*removal.deletions(queue, marker), *_result(queue, ending))
+    due = yield from queue.due_after(ending.delay, deadline)
+    return draft.then(
+        *(put(*pair) for pair in queue.keys.waiting(marker.job_id, ending.record, due))
+    )
+
+
+def store(
+    queue: Queue, endings: Sequence[Ending], deadline: float | None = None
+) -> Plan[list[bool | Exception]]:
+    """Store endings; return for each whether its job was still running, or why it does not fit.
+
+    Storing an ending a second time does nothing, and gives False.
+    """
+    simple = [each for each in endings if not isinstance(each, Failure)]
+    drafts = []
+    for each in simple:
+        drafts.append((yield from transaction(queue, each, deadline)))  # noqa: PERF401 - a plan
+    moved = iter((yield from queue.move_each(drafts, deadline)))
+    outcomes = []
+    for ending in endings:
+        if isinstance(ending, Failure):
+            outcome = yield from _fail(queue, ending, deadline)
+        else:
+            outcome = next(moved)
+        if outcome is False:
+            outcome = yield from _after_refusal(queue, ending, deadline)
+        outcomes.append(outcome)
+    return outcomes
+
+
+def _guarded(queue: Queue, marker: Marker) -> Draft:
+    draft = Draft().when(mod_revision(marker.key) == marker.revision)
+    return draft.when(*_not_put_again(queue, marker))
+
+
+def _not_put_again(queue: Queue, marker: Marker) -> list[Condition]:
+    name = marker.record.name
+    return [mod_revision(queue.keys.name + name) < marker.revision + 1] if name else []
+
+
+def _result(queue: Queue, ending: Success) -> list[Operation]:
+    key = queue.keys.result + ending.marker.job_id
+    return [put(key, ending.result, ttl=ending.ttl)] if ending.ttl else []
+
+
+def _fail(queue: Queue, ending: Failure, deadline: float | None) -> Plan[bool | Exception]:
+    marker = ending.marker
+    (job,) = yield from queue.read(get(queue.keys.job + marker.job_id), deadline=deadline)
+    key = quoted(queue.key_of(marker))
+    for report in (ending.report, ending.report._replace(traceback=None)):
+        draft = _guarded(queue, marker).then(delete(marker.key), *removal.deletions(queue, marker))
+        if job:
+            letter = dead_letters.encode(report, marker.record, job[0].value)
+            draft.then(put(queue.keys.failed + marker.job_id, letter))
+        (outcome,) = yield from queue.move_each([draft], deadline)
+        if isinstance(outcome, bool):
+            if outcome and job:
+                jobs_logger().warning("the job %s is now a dead letter", key)
+            return outcome
+    # The job must not block the queue, so it is delayed. Its next taker tries again.
+    jobs_logger().warning("the dead letter of %s does not fit: %s", key, str(outcome))
+    counted = marker.record._replace(attempts=marker.record.attempts + 1)
+    postponing = yield from transaction(queue, Requeue(marker, counted, POSTPONEMENT), deadline)
+    return (yield from queue.move_each([postponing], deadline))[0]
+
+
+def _after_refusal(queue: Queue, ending: Ending, deadline: float | None) -> Plan[bool | Exception]:
+    """End a run whose name was put again, or whose marker another worker has moved."""
+    marker = ending.marker
+    while name := marker.record.name:
+        delay_key = queue.keys.delay + marker.job_id
+        reads = get(marker.key), get(delay_key), get(queue.keys.name + name)
+        running, delay, named = yield from queue.read(*reads, deadline=deadline)
+        if not running or running[0].mod_revision != marker.revision:
+            break
+        record = Record(name=name, old_key=marker.record.old_key)
+        due = layout.time_in(delay[0].value) if delay else 0
+        draft = Draft().when(held(marker, queue))
+        draft.when(mod_revision(queue.keys.name + name) == (named[0].mod_revision if named else 0))
+        pairs = queue.keys.waiting(marker.job_id, record, due)
+        draft.then(delete(marker.key), *(put(*pair) for pair in pairs))
+        (outcome,) = yield from queue.move_each([draft], deadline)
+        if outcome is not False:
+            return outcome
+    if isinstance(ending, Success):
+        # The work is done, so the job goes from wherever it is now, unless it has a newer value.
+        also = Draft().when(*_not_put_again(queue, marker)).then(*_result(queue, ending))
+        yield from removal.remove_finished(queue, marker, also, deadline)
+    return False

@@ -1,0 +1,79 @@
+"""`get`, which deletes a job as it takes it. If the caller gives up, the job goes back."""
+
+from __future__ import annotations
+
+import contextlib
+from functools import partial
+from typing import TYPE_CHECKING
+
+from pykvd.client import errors
+from pykvd.client.core.misuse import quoted
+from pykvd.client.queues import removal
+from pykvd.client.queues.search import Search
+from pykvd.client.runtime.log import logger
+from pykvd.client.services.cancellation import GRACE, UNDO_TIMEOUT, finished
+from pykvd.client.txn import Draft, nested, put, value
+
+if TYPE_CHECKING:
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.queues.queue import Queue
+    from pykvd.client.queues.taking import Taken
+
+
+def get(queue: Queue, deadline: float | None, *, blocking: bool) -> Plan[bytes]:
+    """Remove the first job and return its payload, or wait for one; raises QueueEmpty."""
+    search = Search(queue)
+    return search.first(partial(_remove, queue, search, deadline), deadline, blocking=blocking)
+
+
+def _remove(queue: Queue, search: Search, deadline: float | None) -> Plan[bytes | None]:
+    removed: list[Taken] = []
+
+    def remove() -> Plan[bytes | None]:
+        removed.extend((yield from search.take(None, 1, [], None)))
+        if not removed:
+            return None
+        job = removed[0]
+        if freeing := removal.freeing_name(queue, job.marker):
+            with contextlib.suppress(errors.EtcdError):  # a name without a job is free too
+                yield from queue.move(Draft().then(*freeing), deadline)
+        return job.payload
+
+    # Always set a deadline: with one, the blocking client makes the write in another thread, where
+    # Ctrl-C cannot interrupt it.
+    deadline = deadline or queue.engine.deadline(None)
+    give_back = partial(_give_back, queue, removed)
+    try:
+        return (yield from finished(queue.engine, remove(), give_back, deadline))
+    except errors.EtcdError:
+        raise
+    except TimeoutError:
+        raise TimeoutError("no item in time: the servers are slow") from None
+
+
+def _give_back(queue: Queue, removed: list[Taken], timeout: float) -> Plan[None]:
+    if removed and timeout >= UNDO_TIMEOUT:
+        yield from _restore(queue, removed.pop())
+    elif removed:
+        # Put the job back in a single attempt, which goes on after the caller stops waiting: a
+        # retry could add the job twice.
+        restoring = _restore(queue, removed.pop())
+        until = queue.engine.clock() + timeout - GRACE
+        with contextlib.suppress(TimeoutError):
+            yield from finished(queue.engine, restoring, partial(_give_back, queue, removed), until)
+
+
+def _restore(queue: Queue, job: Taken) -> Plan[None]:
+    """Put a job that was not delivered back in its place, unless its name has a newer job."""
+    keys = queue.keys
+    marker = job.marker
+    draft = Draft().then(put(keys.job + marker.job_id, job.payload))
+    draft.then(put(keys.ready + marker.job_id, marker.record.encode()))
+    if name := marker.record.name:
+        draft.then(put(keys.name + name, marker.job_id))
+        draft = Draft().when(value(keys.name + name) != marker.job_id).otherwise(nested(draft))
+    try:
+        yield from queue.move(draft, is_repeatable=False)
+    except (errors.EtcdError, ValueError) as error:
+        key = quoted(queue.key_of(marker))
+        logger().warning("%s may be lost, as putting it back failed: %s", key, str(error))

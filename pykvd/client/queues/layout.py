@@ -1,0 +1,181 @@
+"""The keys of a queue, and what they hold. No I/O.
+
+| key under `NAME#/` | holds                                                          |
+| ------------------ | -------------------------------------------------------------- |
+| `job/ID`           | the payload                                                    |
+| `ready/ID`         | the marker of a job that waits; the first is the next job      |
+| `run/WORKER/ID`    | the marker of a job that this worker has                       |
+| `due/TIME/ID`      | the marker of a job that is delayed until TIME                 |
+| `delay/ID`         | that TIME, by which the marker is found from the ID            |
+| `failed/ID`        | a dead letter: a line of JSON about the failure, then payload  |
+| `worker/WORKER`    | host, process and slots, under the worker's lease              |
+| `name/NAME`        | the ID of the job with this name                               |
+| `result/ID`        | what the handler has returned, with a time to live             |
+
+An ID is a priority in five digits, a slash, a TIME, and 15 random digits. A TIME is 19 digits of
+Unix nanoseconds. Workers of 0.15.0 skip keys that end in 34 digits, if their queue's name is a
+prefix of this one's.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from pykvd.common.etcd.queue_keys import DUE, FOLDER, READY, RUN, WORKER
+
+if TYPE_CHECKING:
+    from pykvd.client.values import KeyValue
+
+FORMAT: Final = 1
+"""The number of the format of the JSON in markers, dead letters and workers' keys."""
+MAX_PRIORITY: Final = 65_535
+NANOSECONDS: Final = 10**9
+PRIORITY_BYTES: Final = len(b"00000/")
+_TIME_DIGITS: Final = 19
+_ID: Final = re.compile(rb"\d{5}/\d{34}")
+
+
+class Keys:
+    """The prefixes of the queue with this name."""
+
+    def __init__(self, name: bytes) -> None:
+        self.base = base = name + FOLDER
+        self.job = base + b"job/"
+        self.ready = base + READY
+        self.run = base + RUN
+        self.due = base + DUE
+        self.delay = base + b"delay/"
+        self.failed = base + b"failed/"
+        self.worker = base + WORKER
+        self.name = base + b"name/"
+        self.result = base + b"result/"
+
+    def due_at(self, time: int, job_id: bytes = b"") -> bytes:
+        """The marker of a job that is delayed until `time`."""
+        return b"%b%b/%b" % (self.due, time_text(time), job_id)
+
+    def run_of(self, worker_key: bytes) -> bytes:
+        """The prefix of a worker's markers."""
+        return self.run + worker_key.removeprefix(self.worker) + b"/"
+
+    def worker_of(self, run_marker: bytes) -> bytes:
+        """The key of the worker that has a marker."""
+        return self.worker + run_marker.removeprefix(self.run).partition(b"/")[0]
+
+    def marker(self, pair: KeyValue) -> Marker:
+        """Interpret a key under `ready/`, `run/` or `due/`."""
+        place = pair.key[len(self.base) :]
+        job_id = place.split(b"/", 1 if place.startswith(READY) else 2)[-1]
+        return Marker(pair.key, job_id, pair.mod_revision, Record.decode(pair.value))
+
+    def waiting(self, job_id: bytes, record: Record, due: int = 0) -> list[tuple[bytes, bytes]]:
+        """The keys and values that make a job ready, or delayed until the time `due`."""
+        if not due:
+            return [(self.ready + job_id, record.encode())]
+        return [(self.due_at(due, job_id), record.encode()), (self.delay + job_id, time_text(due))]
+
+
+class Record(NamedTuple):
+    """The value of a marker, which is empty for a new job without a name."""
+
+    attempts: int = 0
+    """The attempts that are used up, without the one that is running."""
+    unlimited: int = 0
+    """Failures under claims without `attempts`. These do not use up a later worker's limit."""
+    name: bytes | None = None
+    old_key: bytes | None = None
+    """The key that an adopted job had before, without the queue's name."""
+    since: int = 0
+    """When the job became ready, if that is not the time in its ID."""
+
+    def encode(self) -> bytes:
+        """The marker's value."""
+        return b"" if self == NEW else encode_fields(self._asdict())
+
+    @classmethod
+    def decode(cls, value: bytes) -> Record:
+        """Read a marker's value; one that is damaged counts as that of a new job."""
+        if not value:
+            return NEW
+        found = decode_fields(value)
+        return cls(
+            number_in(found, "attempts"),
+            number_in(found, "unlimited"),
+            bytes_in(found, "name"),
+            bytes_in(found, "old_key"),
+            number_in(found, "since"),
+        )
+
+
+NEW: Final = Record()
+
+
+class Marker(NamedTuple):
+    """A job's marker, as it was read or written."""
+
+    key: bytes
+    job_id: bytes
+    revision: int
+    """The revision that wrote the marker."""
+    record: Record
+
+
+def encode_fields(fields: dict[str, Any]) -> bytes:
+    """One line of JSON with the format's number, and the fields that are not empty."""
+    texts = {
+        name: value.decode(errors="surrogateescape") if isinstance(value, bytes) else value
+        for name, value in fields.items()
+        if value
+    }
+    return json.dumps({"format": FORMAT, **texts}, separators=(",", ":")).encode()
+
+
+def decode_fields(data: bytes) -> dict[str, object]:
+    """The fields of `encode_fields`; none if `data` is something else."""
+    try:
+        found = json.loads(data)
+    except (ValueError, RecursionError):
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
+def number_in(fields: dict[str, object], name: str) -> int:
+    """A numeric field; 0 if it is missing."""
+    return value if isinstance(value := fields.get(name), int) else 0
+
+
+def text_in(fields: dict[str, object], name: str) -> str | None:
+    """A field of text; None if it is missing."""
+    return value if isinstance(value := fields.get(name), str) else None
+
+
+def bytes_in(fields: dict[str, object], name: str) -> bytes | None:
+    """A field that was given as bytes; None if it is missing."""
+    try:
+        return (text_in(fields, name) or "").encode(errors="surrogateescape") or None
+    except UnicodeEncodeError:
+        return None
+
+
+def time_text(time: int) -> bytes:
+    """A TIME, as keys have it."""
+    return b"%0*d" % (_TIME_DIGITS, min(time, 10**_TIME_DIGITS - 1))
+
+
+def time_in(text: bytes) -> int:
+    """The TIME at the start of `text`; 0 if there is none."""
+    digits = text[:_TIME_DIGITS]
+    return int(digits) if digits.isdigit() else 0
+
+
+def priority_text(priority: int) -> bytes:
+    """The beginning of the IDs with this priority."""
+    return b"%05d/" % priority
+
+
+def id_in(key: bytes, prefix: bytes) -> bytes | None:
+    """The ID in a key that consists of `prefix` and an ID; else None."""
+    is_id = key.startswith(prefix) and _ID.fullmatch(key, len(prefix))
+    return key[len(prefix) :] if is_id else None

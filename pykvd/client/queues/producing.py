@@ -1,0 +1,226 @@
+"""Adds jobs to a queue.
+
+A new ID sorts behind all stored IDs of its priority, so the order does not depend on the producers'
+clocks. Only `operation` cannot look first, and goes by its host's clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from pykvd.client import errors
+from pykvd.client.core import methods
+from pykvd.client.core.engine import prefix_of
+from pykvd.client.inputs import arguments
+from pykvd.client.queues import layout
+from pykvd.client.queues.layout import NANOSECONDS, NEW, Record
+from pykvd.client.queues.queue import Queue, delay_seconds
+from pykvd.client.recipes.keys import new_keys
+from pykvd.client.services import batches
+from pykvd.client.txn import (
+    Draft,
+    ItemPut,
+    Operation,
+    delete,
+    get,
+    mod_revision,
+    put,
+    value,
+    version,
+)
+from pykvd.client.values import RangeResult
+from pykvd.common import clocks
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.inputs.arguments import Data
+    from pykvd.common.clocks import Duration
+
+
+class Producer:
+    """Adds jobs with one priority and delay; raises TypeError or ValueError."""
+
+    def __init__(self, queue: Queue, priority: int, delay: Duration) -> None:
+        self._queue = queue
+        self._engine = queue.engine
+        self._keys = queue.keys
+        self._priority = layout.priority_text(
+            arguments.integer("priority", priority, 0, layout.MAX_PRIORITY)
+        )
+        self._delay = delay_seconds("delay", delay)
+
+    def put(self, payload: Data, name: Data | None = None) -> Plan[bytes]:
+        """Add a job, or renew the one with this name; return its key."""
+        data = arguments.data("value", payload)
+        deadline = self._engine.deadline(None)
+        if name is None:
+            return self._queue.explained(self._put(data, deadline))
+        return self._queue.explained(self._put_named(data, arguments.key("name", name), deadline))
+
+    def put_many(self, payloads: Iterable[Data]) -> Plan[list[bytes]]:
+        """Add jobs in order and return their keys; an error lists the keys already written."""
+        if isinstance(payloads, Mapping):
+            raise TypeError(f"values: expected a list, got {type(payloads).__name__}")
+        data = [arguments.data("values", each) for each in arguments.several("values", payloads)]
+        return self._queue.explained(self._put_many(data))
+
+    def operation(self, payload: Data) -> ItemPut:
+        """The put of a job, for the caller's own transaction."""
+        (job_id,) = new_keys(self._priority, 1)
+        due = clocks.time_ns() + int(self._delay * NANOSECONDS) if self._delay else 0
+        pairs = self._pairs(job_id, arguments.data("value", payload), NEW, due)
+        operation = Operation(request_txn=batches.transaction_of(pairs, batches.MAX_OPS))
+        return ItemPut(self._keys.job + job_id, operation, prefix_of(self._engine))
+
+    def add(self, data: bytes, record: Record, also: Draft, deadline: float) -> Plan[bytes | None]:
+        """Add a job in one Txn with `also`; return its key, or None if those conditions fail."""
+        due = yield from self._queue.due_after(self._delay, deadline)
+        (job_id,) = yield from self._next_ids(1, deadline)
+        draft = self._adding(job_id, data, record, due)
+        draft.request.MergeFrom(also.request)
+        return self._keys.job + job_id if (yield from self._queue.commit(draft, deadline)) else None
+
+    def _put(self, data: bytes, deadline: float) -> Plan[bytes]:
+        due = yield from self._queue.due_after(self._delay, deadline)
+        (job_id,) = new_keys(self._priority, 1)
+        # The write itself looks for later IDs, which are rare. That saves a read before each put.
+        later = self._later_than(job_id)
+        draft = self._adding(job_id, data, NEW, due).when(version(*later) == 0)
+        done = yield from self._queue.commit(draft.otherwise(_last_of(later)), deadline)
+        if not done:
+            (job_id,) = self._ids_after(done.responses[0], 1)
+            yield from self._queue.commit(self._adding(job_id, data, NEW, due), deadline)
+        return self._keys.job + job_id
+
+    def _put_named(self, data: bytes, name: bytes, deadline: float) -> Plan[bytes]:
+        while not (key := (yield from self.try_named(data, Record(name=name), Draft(), deadline))):
+            if self._engine.clock() >= deadline:
+                raise errors.DeadlineExceeded("others have kept changing the job with this name")
+        return key
+
+    def try_named(
+        self, data: bytes, record: Record, also: Draft, deadline: float
+    ) -> Plan[bytes | None]:
+        """Add or renew the job with the name in `record`, in one Txn with `also`.
+
+        Returns its key; None if the job has changed meanwhile, or the conditions of `also` fail.
+        """
+        assert record.name is not None
+        job_id, is_free = yield from holder_of(self._queue, record.name, deadline)
+        if job_id is None:
+            is_free.request.MergeFrom(also.request)
+            return (yield from self.add(data, record, is_free, deadline))
+        draft = yield from self._renewing(job_id, data, record, deadline)
+        draft.request.MergeFrom(also.request)
+        return self._keys.job + job_id if (yield from self._queue.commit(draft, deadline)) else None
+
+    def _renewing(self, job_id: bytes, data: bytes, record: Record, deadline: float) -> Plan[Draft]:
+        """Build the Txn that replaces a named job's value, delay and attempts."""
+        assert record.name is not None
+        keys = self._keys
+        due = yield from self._queue.due_after(self._delay, deadline)
+        name_key = keys.name + record.name
+        ready_key = keys.ready + job_id
+        delay_key = keys.delay + job_id
+        found, delay = yield from self._queue.read(
+            get(ready_key), get(delay_key), deadline=deadline
+        )
+        if delay and not found:
+            due_key = keys.due_at(layout.time_in(delay[0].value), job_id)
+            (found,) = yield from self._queue.read(get(due_key), deadline=deadline)
+        draft = Draft().when(value(name_key) == job_id, version(keys.job + job_id) > 0)
+        draft.when(mod_revision(delay_key) == (delay[0].mod_revision if delay else 0))
+        pairs = {keys.job + job_id: data, name_key: job_id}
+        if found:
+            marker = keys.marker(found[0])
+            draft.when(mod_revision(marker.key) == marker.revision)
+            pairs.update(keys.waiting(job_id, record._replace(old_key=marker.record.old_key), due))
+            draft.then(*(delete(key) for key in (marker.key, delay_key) if key not in pairs))
+        else:
+            # The job is running. Its ending will see that the name is newer than the marker, and
+            # will then find the new delay in `delay/ID`.
+            draft.when(version(ready_key) == 0)
+            draft.then(put(delay_key, layout.time_text(due)) if due else delete(delay_key))
+        return draft.then(*(put(*pair) for pair in pairs.items()))
+
+    def _put_many(self, data: list[bytes]) -> Plan[list[bytes]]:
+        if not data:
+            return []
+        engine = self._engine
+        due = yield from self._queue.due_after(self._delay)
+        ids = yield from self._next_ids(len(data), None)
+        pairs = [
+            pair for job in zip(ids, data, strict=True) for pair in self._pairs(*job, NEW, due)
+        ]
+        width = len(pairs) // len(data)
+        keys = [key for key, _ in pairs[::width]]
+        batch = slice(0, 0)
+
+        def send(some: slice, max_ops: int) -> Plan[None]:
+            nonlocal batch
+            batch = some
+            request = batches.transaction_of(pairs[some.start * width : some.stop * width], max_ops)
+            yield from engine.call(methods.TXN, request)
+
+        sizes = batches.checked_sizes(engine, "values", pairs)
+        more = (width - 1) * (batches.OP_BYTES + len(prefix_of(engine)))
+        sizes = [sum(sizes[at : at + width]) + more for at in range(0, len(sizes), width)]
+        try:
+            yield from batches.in_batches(
+                engine, sizes, send, lambda max_ops: batches.puts_capacity(max_ops) // width
+            )
+        except errors.EtcdError as error:
+            batches.note_written(error, keys, batch)
+            raise
+        return keys
+
+    def _next_ids(self, many: int, deadline: float | None) -> Plan[list[bytes]]:
+        (first,) = new_keys(self._priority, 1)
+        (last,) = yield from self._queue.read(_last_of(self._later_than(first)), deadline=deadline)
+        return self._ids_after(last, many)
+
+    def _later_than(self, job_id: bytes) -> tuple[bytes, bytes]:
+        """The range of the jobs from this ID on that have its priority."""
+        return self._keys.job + job_id, self._keys.job + self._priority + b":"  # ":" follows "9"
+
+    def _ids_after(self, last: object, many: int) -> list[bytes]:
+        assert isinstance(last, RangeResult)
+        start = len(self._keys.job + self._priority)
+        return new_keys(self._priority, many, layout.time_in(last[0].key[start:]) if last else 0)
+
+    def _pairs(
+        self, job_id: bytes, data: bytes, record: Record, due: int
+    ) -> list[tuple[bytes, bytes]]:
+        return [(self._keys.job + job_id, data), *self._keys.waiting(job_id, record, due)]
+
+    def _adding(self, job_id: bytes, data: bytes, record: Record, due: int) -> Draft:
+        pairs = self._pairs(job_id, data, record, due)
+        if record.name:
+            pairs.append((self._keys.name + record.name, job_id))
+        draft = Draft()
+        draft.request = batches.transaction_of(pairs, batches.MAX_OPS)
+        return draft
+
+
+def holder_of(
+    queue: Queue, name: bytes, deadline: float | None
+) -> Plan[tuple[bytes | None, Draft]]:
+    """Return the ID of the job with a name, or None; and a Txn that holds while there is none."""
+    key = queue.keys.name + name
+    (found,) = yield from queue.read(get(key), deadline=deadline)
+    is_free = Draft().when(mod_revision(key) == (found[0].mod_revision if found else 0))
+    if found:
+        # A name outlives its job if somebody has deleted the job's key.
+        job_key = queue.keys.job + found[0].value
+        (job,) = yield from queue.read(get(job_key, keys_only=True), deadline=deadline)
+        if job:
+            return found[0].value, is_free
+        is_free.when(version(job_key) == 0)
+    return None, is_free
+
+
+def _last_of(span: tuple[bytes, bytes]) -> Operation:
+    return get(*span, descending=True, limit=1, keys_only=True)

@@ -1,0 +1,211 @@
+"""One queue as a client sees it, and the requests that all its operations are made of."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final, TypeVar, cast
+
+from pykvd.client import errors
+from pykvd.client.core import methods
+from pykvd.client.core.engine import prefix_of
+from pykvd.client.core.misuse import quoted
+from pykvd.client.inputs import arguments
+from pykvd.client.queues.layout import NANOSECONDS, Keys, Marker, priority_text
+from pykvd.client.services import expiring, paging
+from pykvd.client.services.cancellation import bounded
+from pykvd.client.txn import Draft, get, nested, txn_result
+from pykvd.client.values import RangeResult
+from pykvd.common.clocks import in_seconds
+from pykvd.common.hints import with_hint
+from pykvd.common.levels import Level
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.txn import Operation
+    from pykvd.client.values import KeyValue, TxnResult
+    from pykvd.common.clocks import Duration
+
+T = TypeVar("T")
+
+PAGE: Final = 1000
+"""The most keys that a scan reads at once."""
+MOVES_AT_ONCE: Final = 64
+"""Moves in one write. That leaves each of them half of etcd's default `--max-txn-ops`."""
+FIRST_PRIORITY: Final = priority_text(0)
+"""The priority of all jobs in a queue without priorities."""
+
+
+@dataclass
+class Hints:
+    """What a client remembers of a queue to save requests; stale values only cost time."""
+
+    has_ready: bool = False
+    """Whether further jobs were ready after the last one that was taken."""
+    upkeep_at: float = -math.inf
+    """When due jobs and those of dead workers are next freed, by the client's clock."""
+    contention: int = 0
+    """With plain Txns: rises when another worker was faster, and falls with each success."""
+    write_seconds: float = 0.0
+    """How long the last of those Txns took."""
+
+
+@lru_cache(maxsize=1024)
+def _hints(_client: object, _base: bytes) -> Hints:
+    """Keep the hints apart from `Queue`, because programs often make a new queue object."""
+    return Hints()
+
+
+class Queue:
+    """A queue or priority queue. With `inbox`, plain keys under `NAME/` become its jobs."""
+
+    def __init__(
+        self, engine: Engine, name: bytes, *, has_priorities: bool = False, inbox: bool = False
+    ) -> None:
+        self.engine = engine
+        # In every release `queue("a/")` is `queue("a")`, while a priority queue keeps the slash.
+        self.name = name if has_priorities else name.removesuffix(b"/")
+        self.keys = Keys(self.name)
+        self.has_priorities = has_priorities
+        self.inbox = arguments.flag("inbox", inbox)
+
+    @property
+    def hints(self) -> Hints:
+        """What this process remembers of the queue."""
+        return _hints(self.engine.writers, prefix_of(self.engine) + self.keys.base)
+
+    @property
+    def has_member_support(self) -> bool:
+        """Whether the members can take many jobs in one write, and wake idle workers."""
+        return self.engine.writers.level >= Level.V0_16
+
+    def key_of(self, marker: Marker) -> bytes:
+        """The key by which programs know a job."""
+        old_key = marker.record.old_key
+        return self.name + b"/" + old_key if old_key else self.keys.job + marker.job_id
+
+    def explained(self, plan: Plan[T]) -> Plan[T]:
+        """Run `plan`; if it raises PermissionDenied, add the prefix that the user needs."""
+        try:
+            return (yield from plan)
+        except errors.PermissionDenied as error:
+            prefix = quoted(prefix_of(self.engine) + self.keys.base)
+            hint = f"a queue's user needs readwrite on the prefix {prefix}"
+            error.args = (with_hint(error.message, hint),)
+            raise
+
+    def now(self, deadline: float | None = None) -> Plan[int]:
+        """The Unix time in nanoseconds by the member's clock; with etcd, by this host's."""
+        seconds = yield from self.engine.member_time(bounded(self.engine, deadline))
+        return int(seconds * NANOSECONDS)
+
+    def due_after(self, delay: float, deadline: float | None = None) -> Plan[int]:
+        """The time at which a delay ends that begins now; 0 if there is no delay."""
+        if not delay:
+            return 0
+        self.hints.upkeep_at = -math.inf
+        return (yield from self.now(deadline)) + math.ceil(delay * NANOSECONDS)
+
+    def read(self, *reads: Operation, deadline: float | None = None) -> Plan[list[RangeResult]]:
+        """Run several reads at one revision."""
+        request = Draft().then(*reads).request
+        timeout = bounded(self.engine, deadline)
+        response = yield from self.engine.call(methods.REPEATABLE_TXN, request, timeout)
+        if not (done := txn_result(request, response)):
+            raise errors.DataLoss("the server has refused a read without a condition")
+        ranges = cast("list[RangeResult]", done.responses)
+        return [RangeResult(done.revision, each.kvs, each.count, each.more) for each in ranges]
+
+    def scan(
+        self,
+        prefix: bytes,
+        revision: int = 0,
+        *,
+        keys_only: bool = False,
+        deadline: float | None = None,
+    ) -> Plan[list[KeyValue]]:
+        """Read all keys with a prefix, in pages."""
+        request = get(prefix, prefix=True, limit=PAGE, revision=revision, keys_only=keys_only)
+        found: list[KeyValue] = []
+        while True:
+            (page,) = yield from self.read(request, deadline=deadline)
+            found += page.kvs
+            if not (page.more and page.kvs):
+                return found
+            paging.advance_page(request.request_range, page.kvs, PAGE)
+
+    def commit(self, draft: Draft, deadline: float | None = None) -> Plan[TxnResult]:
+        """Commit an ordinary Txn."""
+        timeout = bounded(self.engine, deadline)
+        response = yield from self.engine.call(methods.TXN, draft.request, timeout)
+        return txn_result(draft.request, response)
+
+    def move(
+        self,
+        draft: Draft,
+        deadline: float | None = None,
+        *,
+        is_repeatable: bool = True,
+        in_doubt: Callable[[], None] | None = None,
+    ) -> Plan[TxnResult]:
+        """Commit a Txn that may use the spare room of a full store, since it leads to deletions.
+
+        It `is_repeatable` if it does nothing the second time, and so may be retried with etcd too.
+        For `in_doubt` see `Engine.call`.
+        """
+        method = methods.GUARDED_TXN if is_repeatable else methods.TXN
+        request = Draft().request
+        request.CopyFrom(draft.request)  # the write replaces each `ttl` with a lease
+        timeout = bounded(self.engine, deadline)
+        response = yield from expiring.write(
+            self.engine,
+            method,
+            request,
+            timeout,
+            one_lease=True,
+            spare_room=True,
+            in_doubt=in_doubt,
+        )
+        return txn_result(request, response)
+
+    def move_each(
+        self, drafts: Sequence[Draft], deadline: float | None = None
+    ) -> Plan[list[bool | Exception]]:
+        """Commit independent moves in few writes; return whether each one's conditions held.
+
+        In place of a move that does not fit a request or the store stands its error.
+        """
+        if not drafts:
+            return []
+        if len(drafts) <= MOVES_AT_ONCE:
+            try:
+                if len(drafts) == 1:
+                    return [(yield from self.move(drafts[0], deadline)).succeeded]
+                done = yield from self.move(Draft().then(*map(nested, drafts)), deadline)
+                return [bool(each) for each in done.responses]
+            except (errors.EtcdError, ValueError) as error:
+                if not does_not_fit(error):
+                    raise
+                if len(drafts) == 1:
+                    return [error]
+        half = len(drafts) // 2
+        first = yield from self.move_each(drafts[:half], deadline)
+        return first + (yield from self.move_each(drafts[half:], deadline))
+
+
+def does_not_fit(error: Exception) -> bool:
+    """Whether a write was refused for its size or form, so that a smaller one may succeed."""
+    is_refusal = isinstance(error, ValueError | errors.InvalidArgument | errors.ResourceExhausted)
+    return is_refusal and not isinstance(error, errors.TooManyRequests)
+
+
+def delay_seconds(field: str, delay: Duration) -> float:
+    """The seconds of a delay; 0 if it is over. Raises TypeError or ValueError."""
+    seconds = in_seconds(delay)
+    if isinstance(seconds, int | float) and seconds <= 0:
+        return 0
+    return arguments.seconds(field, delay)

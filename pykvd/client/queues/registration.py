@@ -1,0 +1,180 @@
+"""A worker's key under its lease, which shows that the worker lives and so keeps its jobs."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+from typing import TYPE_CHECKING, Final, Generic
+
+from pykvd.client import errors
+from pykvd.client.core import methods
+from pykvd.client.core.identity import Extension
+from pykvd.client.queues import endings, layout
+from pykvd.client.recipes.keys import new_keys
+from pykvd.client.recipes.session import L, is_kept
+from pykvd.client.services import expiring, leases
+from pykvd.client.services.cancellation import bounded, was_refused
+from pykvd.client.txn import Draft, delete, lease_of, put, version
+from pykvd.pb.writes_pb2 import WriteRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Container
+
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.identity import WriteIdentity
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.queues.queue import Queue
+    from pykvd.client.recipes.session import Session
+    from pykvd.client.txn import Condition
+    from pykvd.pb import rpc_pb2 as rpc
+    from pykvd.pb.writes_pb2 import Take
+
+_LOST: Final = "the worker's lease has ended"
+
+
+class Registration(Generic[L]):
+    """One life of a worker: from the write that makes its key until its lease ends."""
+
+    def __init__(self, queue: Queue, session: Session[L], slots: int) -> None:
+        self._queue = queue
+        self._engine = queue.engine
+        self.session = session.another()
+        self._slots = slots
+        (self.key,) = new_keys(queue.keys.worker, 1)
+        self.run = queue.keys.run_of(self.key)
+        """The prefix of the worker's markers."""
+        self._lease_id = 0
+        self.has_joined = False
+        """Whether the worker's key is known to have been written."""
+        self.may_exist = False
+        """Whether a write of the worker's key was sent, and the worker has not left since."""
+        self._writer: WriteIdentity | None = None
+        """The identity of a joining write without a response, which may still arrive."""
+
+    @property
+    def is_kept(self) -> bool:
+        """Whether this process still renews the worker's lease."""
+        return self.session.lease is not None and is_kept(self.session.lease)
+
+    def let_go(self) -> None:
+        """Stop renewing the worker's lease."""
+        if self.session.lease:
+            self.session.lease.let_go()
+
+    def is_alive(self) -> Condition:
+        """A condition that holds while the worker's key has its lease."""
+        return lease_of(self.key) == self._lease_id
+
+    def write(
+        self, request: rpc.TxnRequest, take: Take | None, deadline: float | None
+    ) -> Plan[rpc.TxnResponse]:
+        """Send a Txn that has no conditions, if the worker lives; raises LeaseLost.
+
+        The first write also makes the worker's key, whose response then comes last.
+        """
+        if not self.has_joined:
+            return (yield from self._join(request, take, deadline))
+        request.compare.append(self.is_alive())
+        response = yield from write(self._engine, request, take, bounded(self._engine, deadline))
+        if not response.succeeded:
+            raise errors.LeaseLost(_LOST)
+        return response
+
+    def _join(
+        self, request: rpc.TxnRequest, take: Take | None, deadline: float | None
+    ) -> Plan[rpc.TxnResponse]:
+        about = {"host": socket.gethostname(), "pid": os.getpid(), "slots": self._slots}
+        request.success.append(put(self.key, layout.encode_fields(about)))
+        own_key = request.success[-1].request_put
+        own_key.lease = self._lease_id = leases.new_id()
+        self.may_exist = True
+        fields = WriteRequest(spare_room=True, take=take)
+        try:
+            response = yield from self.session.begin_with(
+                self._lease_id, request, fields, deadline, self._send_joining
+            )
+        except errors.Unimplemented:
+            self._writer = None
+            if take is not None:
+                raise
+            own_key.lease = self._lease_id = (yield from self.session.begin(deadline)).id
+            timeout = bounded(self._engine, deadline)
+            response = yield from self._engine.call(methods.TXN, request, timeout)
+        except errors.EtcdError as error:
+            self.may_exist = not was_refused(error)
+            raise
+        if response is None:
+            raise errors.LeaseLost(_LOST)
+        self.has_joined = True
+        return response
+
+    def _send_joining(
+        self, engine: Engine, request: rpc.TxnRequest, fields: WriteRequest, deadline: float | None
+    ) -> Plan[rpc.TxnResponse]:
+        self._writer = writer = self._writer or engine.writers.take()
+        extension = Extension(fields, writer)
+        timeout = bounded(engine, deadline)
+        response = yield from engine.call(methods.TXN, request, timeout, extension=extension)
+        self._writer = None
+        engine.writers.idle.append(writer)
+        return response
+
+    def give_back_others(self, running: Container[bytes], deadline: float | None) -> Plan[bool]:
+        """Give back the worker's markers whose keys are not `running`; False if there are none.
+
+        They come from a write whose response was lost, or from a tool such as `undo`.
+        """
+        found = yield from self._queue.scan(self.run, deadline=deadline)
+        others = [self._queue.keys.marker(each) for each in found if each.key not in running]
+        stored = yield from endings.store(self._queue, [*map(endings.given_back, others)], deadline)
+        return True in stored
+
+    def note_left(self, deadline: float | None = None) -> Plan[None]:
+        """After a write that has deleted the worker's key: end its lease, if servers do not."""
+        self.may_exist = False
+        self.session.emptied()
+        yield from self.session.end_quietly(deadline)
+
+    def leave(self, running: Container[bytes] = (), deadline: float | None = None) -> Plan[None]:
+        """Give back the jobs that are not `running`, and end the lease.
+
+        The running jobs are then those of a dead worker. Errors leave the lease to expire.
+        """
+        if not self.may_exist:
+            return
+        self.let_go()
+        # The key goes only together with the last marker. So a write that arrives late finds either
+        # no key and does nothing, or its jobs are given back in the next round.
+        draft = Draft().when(version(self.run, prefix=True) == 0).then(delete(self.key))
+        while not (yield from self._send_leaving(draft.request, deadline)):
+            if not (yield from self.give_back_others(running, deadline)):
+                with contextlib.suppress(errors.LeaseNotFound):
+                    timeout = bounded(self._engine, deadline)
+                    yield from leases.revoke(self._engine, self._lease_id, timeout)
+                self.may_exist = False
+                return
+        yield from self.note_left(deadline)
+
+    def _send_leaving(self, request: rpc.TxnRequest, deadline: float | None) -> Plan[bool]:
+        # A later write with the same identity keeps the members from applying the joining write.
+        extension = Extension(WriteRequest(), self._writer) if self._writer else None
+        timeout = bounded(self._engine, deadline)
+        try:
+            sending = self._engine.call(methods.GUARDED_TXN, request, timeout, extension=extension)
+            return (yield from sending).succeeded
+        except errors.Unimplemented:
+            if not extension:
+                raise
+            self._writer = None
+            return (yield from self._send_leaving(request, deadline))
+
+
+def write(
+    engine: Engine, request: rpc.TxnRequest, take: Take | None, timeout: float | None
+) -> Plan[rpc.TxnResponse]:
+    """Send a Txn that takes jobs, and so may use the spare room of a full store."""
+    if take is None:
+        return expiring.write(engine, methods.TXN, request, timeout, spare_room=True)
+    extension = Extension(WriteRequest(spare_room=True, take=take))
+    return engine.call(methods.TXN, request, timeout, extension=extension)

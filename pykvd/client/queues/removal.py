@@ -1,0 +1,131 @@
+"""Removes a job in whichever state it is, or all jobs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from pykvd.client import errors
+from pykvd.client.core.misuse import quoted
+from pykvd.client.queues import adoption, layout
+from pykvd.client.queues.queue import does_not_fit
+from pykvd.client.txn import Draft, delete, get, mod_revision, nested, value
+from pykvd.client.values import DeleteResult
+
+if TYPE_CHECKING:
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.queues.layout import Marker
+    from pykvd.client.queues.queue import Queue
+    from pykvd.client.txn import Operation
+
+
+class _Found(NamedTuple):
+    """Where a job is, and the Txn that removes it if it is still there."""
+
+    exists: bool
+    is_waiting: bool
+    removal: Draft
+
+
+def deletions(queue: Queue, marker: Marker) -> list[Operation]:
+    """The operations that delete a job's payload, and free its name."""
+    return [delete(queue.keys.job + marker.job_id), *freeing_name(queue, marker)]
+
+
+def freeing_name(queue: Queue, marker: Marker) -> list[Operation]:
+    """The operations that free a job's name, unless a newer job has it."""
+    if not marker.record.name:
+        return []
+    key = queue.keys.name + marker.record.name
+    return [nested(Draft().when(value(key) == marker.job_id).then(delete(key)))]
+
+
+def cancel(queue: Queue, key: bytes) -> Plan[bool]:
+    """Remove a job or its dead letter; return whether the job was waiting or delayed.
+
+    Raises ValueError for a key of another queue.
+    """
+    return queue.explained(_cancel(queue, key))
+
+
+def _cancel(queue: Queue, key: bytes) -> Plan[bool]:
+    deadline = queue.engine.deadline(None)
+    was_waiting = False
+    if not (job_id := layout.id_in(key, queue.keys.job)):
+        if not adoption.is_old_key(queue, key):
+            raise ValueError(f"key: {quoted(key)} is not a job of this queue")
+        was_waiting = yield from adoption.cancel(queue, key)
+        if not (job_id := (yield from adoption.id_of(queue, key))):
+            return was_waiting
+    while True:
+        found = yield from _find(queue, job_id, deadline)
+        # This write is not retried blindly: a second attempt would find the job gone.
+        if (yield from queue.commit(found.removal, deadline)):
+            return found.is_waiting if found.exists else was_waiting
+        if queue.engine.clock() >= deadline:
+            raise errors.DeadlineExceeded("the job has kept changing its state")
+
+
+def remove_finished(
+    queue: Queue, marker: Marker, also: Draft, deadline: float | None
+) -> Plan[None]:
+    """Remove a job that has succeeded after its worker lost it, in one Txn with `also`."""
+    while (found := (yield from _find(queue, marker.job_id, deadline))).exists:
+        try:
+            draft = Draft().when(*also.request.compare)
+            found.removal.then(*also.request.success)
+            done = yield from queue.move(draft.then(nested(found.removal)), deadline)
+        except (errors.EtcdError, ValueError) as error:
+            if not does_not_fit(error):
+                raise
+            return  # without its result the job is not finished, and runs again
+        if not done or done.responses[0]:
+            return
+
+
+def _find(queue: Queue, job_id: bytes, deadline: float | None) -> Plan[_Found]:
+    keys = queue.keys
+    job_key, delay_key, failed_key = (each + job_id for each in (keys.job, keys.delay, keys.failed))
+    reads = [get(job_key, keys_only=True), get(failed_key, keys_only=True), get(delay_key)]
+    job, failed, delay, ready = yield from queue.read(
+        *reads, get(keys.ready + job_id), deadline=deadline
+    )
+    pairs = ready.kvs
+    is_waiting = bool(job)
+    try:
+        if delay and not pairs:
+            due = get(keys.due_at(layout.time_in(delay[0].value), job_id), revision=job.revision)
+            pairs = (yield from queue.read(due, deadline=deadline))[0].kvs
+        if job and not pairs:
+            # There are no more run markers than slots, however long the backlog is.
+            running = yield from queue.scan(keys.run, job.revision, deadline=deadline)
+            if pairs := [each for each in running if each.key.endswith(job_id)]:
+                (worker,) = yield from queue.read(
+                    get(keys.worker_of(pairs[0].key)), deadline=deadline
+                )
+                is_waiting = not (worker and worker[0].lease)
+    except errors.Compacted:
+        return (yield from _find(queue, job_id, deadline))
+    draft = Draft().when(mod_revision(job_key) == (job[0].mod_revision if job else 0))
+    draft.then(delete(job_key), delete(delay_key), delete(failed_key))
+    markers = [keys.marker(each) for each in pairs]
+    for marker in markers:
+        draft.when(mod_revision(marker.key) == marker.revision).then(delete(marker.key))
+    if markers:
+        draft.then(*freeing_name(queue, markers[0]))
+    return _Found(bool(job or failed), is_waiting, draft)
+
+
+def clear(queue: Queue) -> Plan[int]:
+    """Remove all jobs and dead letters, and return their number. Results and workers stay."""
+    return queue.explained(_clear(queue))
+
+
+def _clear(queue: Queue) -> Plan[int]:
+    keys = queue.keys
+    # The old items go first, so that none escapes by being adopted between the two steps.
+    count = yield from adoption.clear(queue)
+    folders = keys.job, keys.failed, keys.ready, keys.run, keys.due, keys.delay, keys.name
+    done = yield from queue.commit(Draft().then(*(delete(each, prefix=True) for each in folders)))
+    return count + sum(
+        each.deleted for each in done.responses[:2] if isinstance(each, DeleteResult)
+    )

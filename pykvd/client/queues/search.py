@@ -1,0 +1,224 @@
+"""Finds work for one caller: looks after the queue, takes jobs, and knows how long to sleep."""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+
+from pykvd.client import errors
+from pykvd.client.core.engine import prefix_of
+from pykvd.client.core.watching import Watcher
+from pykvd.client.inputs.requests import watch_request
+from pykvd.client.queues import layout, upkeep
+from pykvd.client.queues.adoption import OldItems
+from pykvd.client.queues.layout import NANOSECONDS
+from pykvd.client.queues.queue import FIRST_PRIORITY
+from pykvd.client.queues.taking import Taken, Taker
+from pykvd.client.recipes.waiting import through_outages
+from pykvd.common.etcd.queue_keys import QUEUE_WORK, is_watchable
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container, Iterable
+
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.queues.layout import Record
+    from pykvd.client.queues.queue import Queue
+    from pykvd.client.queues.registration import Registration
+    from pykvd.client.values import Event
+    from pykvd.pb import rpc_pb2 as rpc
+
+T = TypeVar("T")
+
+BUSY_PAUSE: Final = 0.25
+"""Seconds between two surveys of the queue by a client that keeps finding jobs."""
+POLL_PAUSE: Final = 1.0
+"""Seconds between an idle worker's surveys, if no member tells it of dead workers and old items."""
+IDLE_PAUSE = 3.0
+"""Seconds between an idle worker's surveys otherwise. These find jobs behind a stalled watch."""
+DUE_MARGIN: Final = 0.001
+"""Seconds after a due time at which a worker wakes, so that rounding does not make it early."""
+_MISSED: Final = "no item came in time"
+
+
+class Search:
+    """One caller's search for jobs.
+
+    A dead worker's jobs come back within their `spread`, except the caller's `running` ones.
+    """
+
+    def __init__(
+        self,
+        queue: Queue,
+        spread: Callable[[Record], float] = lambda _: 0,
+        running: Callable[[], Container[bytes]] = tuple,
+    ) -> None:
+        self._queue = queue
+        self._engine = queue.engine
+        self._hints = queue.hints
+        self._spread = spread
+        self._running = running
+        self.taker = Taker(queue)
+        self._old = OldItems(queue)
+        self._revision = 0
+        """The revision of the last survey."""
+        self.idle_until = -math.inf
+        """When an idle caller has to survey the queue again, by the client's clock."""
+        self._is_empty = True
+        self.is_fresh = False
+        """Whether nothing is known to have happened since the last survey."""
+
+    @property
+    def expects_job(self) -> bool:
+        """Whether there is a reason to try a take."""
+        return self.taker.has_ready or self._old.first_priority() is not None
+
+    def is_outdated(self, *, is_busy: bool) -> bool:
+        """Whether the queue has to be surveyed before the next take or sleep."""
+        return self._engine.clock() >= (self._hints.upkeep_at if is_busy else self.idle_until)
+
+    def outdate(self) -> None:
+        """Have the queue surveyed next."""
+        self._hints.upkeep_at = self.idle_until = -math.inf
+        self.is_fresh = False
+
+    def survey(self, deadline: float | None, *, is_first: bool = False) -> Plan[None]:
+        """Read the queue, and free the jobs that should be ready."""
+        queue = self._queue
+        old_reads = yield from self._old.reads(deadline)
+        try:
+            seen = yield from upkeep.survey(queue, deadline, *old_reads)
+        except errors.PermissionDenied:
+            if not old_reads:
+                raise
+            self._old.note_denial()
+            seen = yield from upkeep.survey(queue, deadline)
+        self._revision = seen.jobs.revision
+        self._is_empty = not (seen.jobs.count or any(seen.others))
+        moved = yield from upkeep.free_due(queue, seen, deadline)
+        moved += yield from upkeep.free_abandoned(
+            queue, seen, self._spread, self._running(), deadline
+        )
+        if seen.has_unmarked_jobs and (is_first or not seen.ready.count):
+            moved += yield from upkeep.mark_unmarked(queue)
+        yield from self._old.refresh(is_any=any(seen.others))
+        self.taker.saw(self._revision, has_ready=bool(seen.ready.count) or True in moved)
+        # After a move, also another worker's, the survey is out of date: more jobs may be due.
+        self.is_fresh = not any(isinstance(each, bool) for each in moved)
+        due_at = math.inf if self.is_fresh else -math.inf
+        if seen.delayed and (due := layout.time_in(seen.delayed[0].key[len(queue.keys.due) :])):
+            due_at = min(due_at, seen.began + (due - seen.now) / NANOSECONDS + DUE_MARGIN)
+        now = self._engine.clock()
+        self.idle_until = min(now + (IDLE_PAUSE if self._is_woken() else POLL_PAUSE), due_at)
+        self._hints.upkeep_at = min(now + BUSY_PAUSE, due_at)
+
+    def take(
+        self,
+        worker: Registration[Any] | None,
+        count: int,
+        finished: list[bytes],
+        deadline: float | None,
+    ) -> Plan[list[Taken]]:
+        """As `Taker.take`; old items come before the new jobs of their priority."""
+        self.is_fresh = False
+        priority = self._old.first_priority() if count else None
+        if priority is None:
+            return (yield from self.taker.take(worker, count, finished, b"", deadline))
+        if finished or priority != FIRST_PRIORITY:
+            had_finished = bool(finished)
+            taken = yield from self.taker.take(worker, count, finished, priority, deadline)
+            if taken or had_finished:
+                return taken
+        write = partial(self.taker.write, worker, take=None, deadline=deadline)
+        adopted = yield from self._old.take(write, worker.run if worker else None, count)
+        return [Taken(*each) for each in adopted]
+
+    def watch(self) -> Watcher:
+        """Open the watch that tells an idle caller of work since the last survey.
+
+        A member sends one idle worker an event for each cause. etcd sends every put to all.
+        """
+        base = self._queue.keys.base
+        request = watch_request(base, prefix=True, start_revision=self._revision + 1, skip="delete")
+        if self._is_woken():
+            request.filters.append(cast("rpc.WatchCreateRequest.FilterType", QUEUE_WORK))
+        return Watcher(self._engine, request, None)
+
+    def _is_woken(self) -> bool:
+        base = prefix_of(self._engine) + self._queue.keys.base
+        return self._queue.has_member_support and is_watchable(base)
+
+    def note(self, events: Iterable[Event]) -> None:
+        """Take in what the watch has told."""
+        keys = self._queue.keys
+        is_woken = self._is_woken()
+        for event in events:
+            key = event.kv.key
+            if key.startswith(keys.ready):
+                self.taker.has_ready |= event.revision > self.taker.revision
+            elif event.revision > self._revision and (is_woken or key.startswith(keys.due)):
+                self.outdate()
+
+    def first(
+        self, attempt: Callable[[], Plan[T | None]], deadline: float | None, *, blocking: bool
+    ) -> Plan[T]:
+        """Run `attempt` whenever a job seems free, until it has a result; raises QueueEmpty."""
+        if not blocking:
+            deadline = deadline or self._engine.deadline(None)
+        watchers: list[Watcher] = []
+        search = partial(self._first, attempt, watchers, deadline, blocking=blocking)
+        try:
+            return (
+                yield from self._queue.explained(
+                    through_outages(
+                        self._engine, search, deadline, lambda: blocking and self._revision > 0
+                    )
+                )
+            )
+        finally:
+            for watcher in watchers:
+                watcher.close()
+
+    def _first(
+        self,
+        attempt: Callable[[], Plan[T | None]],
+        watchers: list[Watcher],
+        deadline: float | None,
+        *,
+        blocking: bool,
+    ) -> Plan[T]:
+        while True:
+            if not self.expects_job or self.is_outdated(is_busy=True):
+                yield from self.survey(deadline)
+            if not self.expects_job and self.is_fresh:
+                if not blocking:
+                    raise errors.QueueEmpty("no item is free")
+                yield from self._sleep(watchers, deadline)
+            if self.expects_job:
+                if (result := (yield from attempt())) is not None:
+                    return result
+                if deadline is not None and self._engine.clock() >= deadline:
+                    raise errors.QueueEmpty("no item in time: others were faster")
+
+    def _sleep(self, watchers: list[Watcher], deadline: float | None) -> Plan[None]:
+        """Wait until a job seems free, or a survey is due; raises QueueEmpty at the deadline."""
+        clock = self._engine.clock
+        end = deadline or math.inf
+        # QueueEmpty needs a recent response, to tell an empty queue from a silent server. So the
+        # last survey comes shortly before the deadline.
+        last = end - POLL_PAUSE if clock() < end - POLL_PAUSE else end
+        while not self.expects_job and clock() < (until := min(self.idle_until, last)):
+            if not watchers:
+                watchers.append(self.watch())
+            try:
+                self.note((yield from watchers[0].fill(until)))
+            except errors.EtcdError as error:
+                watchers.pop().close()
+                if not isinstance(error, errors.Compacted):
+                    raise
+                return
+            except TimeoutError:
+                break
+        if not self.expects_job and clock() >= end:
+            hidden = "" if self._is_empty else " that is neither claimed nor delayed"
+            raise errors.QueueEmpty(_MISSED + hidden)

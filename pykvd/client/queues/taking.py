@@ -1,0 +1,230 @@
+"""The write that deletes a worker's finished jobs and takes the first ready ones.
+
+A member chooses the jobs while it applies a *take* (`protos/writes.proto`). With etcd, a proxy or
+an older cluster, a plain Txn makes the same moves for the ready markers that were read before.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+
+from pykvd.client import errors
+from pykvd.client.core import retry
+from pykvd.client.core.steps import Pause
+from pykvd.client.queues import registration
+from pykvd.client.queues.layout import Marker, Record
+from pykvd.client.services.batches import MAX_OPS
+from pykvd.client.services.cancellation import bounded
+from pykvd.client.txn import Draft, delete, get, mod_revision, nested, put, txn_result
+from pykvd.client.values import RangeResult
+from pykvd.pb.writes_pb2 import Take
+
+if TYPE_CHECKING:
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.queues.queue import Queue
+    from pykvd.client.queues.registration import Registration
+    from pykvd.client.txn import Operation
+    from pykvd.client.values import DeleteResult, TxnResult
+    from pykvd.pb import rpc_pb2 as rpc
+
+TAKE_MAX: Final = 256
+"""The most jobs that one take finishes, and the most that it takes."""
+#: In a plain Txn a finished job needs two operations and a new one three. Three more are for the
+#: nesting, the read of the next markers, and the worker's key.
+PLAIN_MAX: Final = (MAX_OPS - 3) // 5
+FALLBACKS: Final = 7
+"""Further markers that a plain Txn for one job tries, in case other workers have been faster."""
+CONTENTION_MAX: Final = 6
+
+
+class Taken(NamedTuple):
+    """A job that was taken. After `get`, its marker is the ready marker that was deleted."""
+
+    marker: Marker
+    payload: bytes
+
+
+class Taker:
+    """Takes jobs for one caller: for its `worker`, or without one by deleting them."""
+
+    def __init__(self, queue: Queue) -> None:
+        self._queue = queue
+        self._keys = queue.keys
+        self._hints = queue.hints
+        self.has_ready = self._hints.has_ready
+        """Whether ready jobs were left at `revision`."""
+        self.revision = 0
+        self._ready: RangeResult | None = None
+        """The first ready markers, as the last plain Txn has read them."""
+        self._plain_max = PLAIN_MAX
+
+    def saw(self, revision: int, *, has_ready: bool) -> None:
+        """Note whether jobs are ready at a revision."""
+        self.revision = revision
+        self.has_ready = self._hints.has_ready = has_ready
+
+    def take(
+        self,
+        worker: Registration[Any] | None,
+        count: int,
+        finished: list[bytes],
+        before: bytes,
+        deadline: float | None,
+    ) -> Plan[list[Taken]]:
+        """Make one write that takes up to `count` jobs, only with IDs below `before` if given.
+
+        The write also deletes the first of the `finished` jobs, whose IDs then leave that list.
+        Raises LeaseLost.
+        """
+        if self._queue.has_member_support:
+            with contextlib.suppress(errors.Unimplemented):
+                return (yield from self._by_member(worker, count, finished, before, deadline))
+        return (yield from self.by_txn(worker, count, finished, before, deadline))
+
+    def _by_member(
+        self,
+        worker: Registration[Any] | None,
+        count: int,
+        finished: list[bytes],
+        before: bytes,
+        deadline: float | None,
+    ) -> Plan[list[Taken]]:
+        keys = self._keys
+        moves = (get(keys.job), put(worker.run, b"")) if worker else (delete(keys.job),)
+        request = Draft().then(delete(keys.ready), *moves).request
+        take = Take(count=min(count, TAKE_MAX), finished=finished[:TAKE_MAX], before=before)
+        response = yield from self.write(worker, request, take, deadline)
+        del finished[:TAKE_MAX]
+        markers, jobs = (each.response_range for each in response.responses[:2])
+        revision = response.header.revision
+        if count:
+            self.saw(revision, has_ready=markers.more or bool(before))
+        start = len(keys.ready)
+        place = worker.run if worker else keys.ready
+        taken = []
+        for marker, job in zip(markers.kvs[:], jobs.kvs[:], strict=True):
+            job_id = marker.key[start:]
+            record = Record.decode(marker.value)
+            taken.append(Taken(Marker(place + job_id, job_id, revision, record), job.value))
+        return taken
+
+    def by_txn(
+        self,
+        worker: Registration[Any] | None,
+        count: int,
+        finished: list[bytes],
+        before: bytes,
+        deadline: float | None,
+    ) -> Plan[list[Taken]]:
+        """As `take`, with etcd's calls. With a `count` of 0 the write only deletes."""
+        keys = self._keys
+        most = self._plain_max
+        ending = finished[:most]
+        reading = get(keys.ready, prefix=True, limit=most)
+        seen, self._ready = self._ready, None
+        if count and not (seen or ending):
+            yield from self._give_way(deadline)
+            (seen,) = yield from self._queue.read(reading, deadline=deadline)
+            self.saw(seen.revision, has_ready=bool(seen))
+        # A Txn must not write a key twice, as it would for the second marker of a finished job.
+        markers = [each for each in map(keys.marker, seen or ()) if each.job_id not in ending]
+        markers = [each for each in markers if not before or each.job_id < before]
+        if count == 1:
+            choices = [[each] for each in markers[: 1 + min(FALLBACKS, most // 3)]]
+        else:
+            choices = [markers[:count]] if count and markers else []
+        if not (choices or ending):
+            return []
+        request = Draft().then(self._moving(worker, choices, seen.revision if seen else 0)).request
+        request.success.append(reading)
+        for job_id in ending:
+            assert worker is not None
+            request.success.add().request_delete_range.key = keys.job + job_id
+            request.success.add().request_delete_range.key = worker.run + job_id
+        began = self._queue.engine.clock()
+        try:
+            response = yield from self.write(worker, request, None, deadline)
+        except errors.TooManyOps:
+            if most == 1:
+                raise
+            self._plain_max //= 2
+            return (yield from self.by_txn(worker, count, finished, before, deadline))
+        if not (done := txn_result(request, response)):
+            raise errors.DataLoss("the server has refused a write without a condition")
+        del finished[:most]
+        self._hints.write_seconds = self._queue.engine.clock() - began
+        return (yield from self._taken(worker, choices, done))
+
+    def _moving(
+        self, worker: Registration[Any] | None, choices: list[list[Marker]], revision: int
+    ) -> Operation:
+        """The nested Txn that takes the first choice whose markers are all as at `revision`."""
+        keys = self._keys
+        following: list[Operation] = []
+        for markers in reversed(choices):
+            # A marker that has come since, and sorts before a chosen one, must go first.
+            draft = Draft().when(mod_revision(keys.ready, markers[-1].key + b"\0") < revision + 1)
+            for marker in markers:
+                job_key = keys.job + marker.job_id
+                draft.when(mod_revision(marker.key) == marker.revision).then(delete(marker.key))
+                if worker:
+                    draft.then(
+                        put(worker.run + marker.job_id, marker.record.encode()), get(job_key)
+                    )
+                else:
+                    draft.then(delete(job_key, prev_kv=True))
+            following = [nested(draft.otherwise(*following))]
+        return following[0] if following else nested(Draft())
+
+    def _taken(
+        self, worker: Registration[Any] | None, choices: list[list[Marker]], done: TxnResult
+    ) -> Plan[list[Taken]]:
+        """Pair the markers that a plain Txn has moved with their payloads; drop those without."""
+        moved, ready = cast("tuple[TxnResult, RangeResult]", done.responses[:2])
+        self._ready = RangeResult(done.revision, ready.kvs, ready.count, ready.more)
+        self.saw(done.revision, has_ready=bool(ready))
+        while not moved and moved.responses:
+            moved = cast("TxnResult", moved.responses[0])
+            del choices[0]
+        hints = self._hints
+        if not moved:
+            hints.contention = min(hints.contention + 2, CONTENTION_MAX)
+            if hints.contention == CONTENTION_MAX:
+                self._ready = None  # the next try waits a moment, and reads again
+        if not (moved and choices):
+            return []
+        hints.contention = max(hints.contention - 1, 0)
+        if not worker:
+            deleted = cast("list[DeleteResult]", moved.responses[1::2])
+            both = zip(choices[0], deleted, strict=True)
+            return [Taken(marker, job.previous[0].value) for marker, job in both if job]
+        running = [
+            each._replace(key=worker.run + each.job_id, revision=done.revision)
+            for each in choices[0]
+        ]
+        pairs = list(zip(running, cast("list[RangeResult]", moved.responses[2::3]), strict=True))
+        if empty := [delete(marker.key) for marker, job in pairs if not job]:
+            yield from self._queue.move(Draft().when(worker.is_alive()).then(*empty))
+        return [Taken(marker, job[0].value) for marker, job in pairs if job]
+
+    def _give_way(self, deadline: float | None) -> Plan[None]:
+        """All idle workers see a new job at once. After a random pause, most find it taken."""
+        if self._hints.contention:
+            pause = retry.after_conflict(self._hints.contention, self._hints.write_seconds)
+            yield Pause(
+                pause if deadline is None else min(pause, self._queue.engine.left(deadline))
+            )
+
+    def write(
+        self,
+        worker: Registration[Any] | None,
+        request: rpc.TxnRequest,
+        take: Take | None,
+        deadline: float | None,
+    ) -> Plan[rpc.TxnResponse]:
+        """Send a Txn that takes jobs, for a worker or for `get`."""
+        if worker:
+            return worker.write(request, take, deadline)
+        engine = self._queue.engine
+        return registration.write(engine, request, take, bounded(engine, deadline))

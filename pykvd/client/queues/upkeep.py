@@ -1,0 +1,161 @@
+"""Frees the jobs that are due, those of dead workers, and those without a marker.
+
+A queue has no process of its own, so whoever looks for work does this. Each move compares what it
+has read, so any number of workers may try at once. A move that finds no room is left for later.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import defaultdict
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from pykvd.client import errors
+from pykvd.client.queues import endings, layout
+from pykvd.client.queues.layout import Record
+from pykvd.client.queues.queue import MOVES_AT_ONCE
+from pykvd.client.txn import Draft, delete, get, lease_of, mod_revision, put, version
+from pykvd.common import platforms
+from pykvd.common.etcd.keyrange import prefix_end
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container
+
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.queues.layout import Marker
+    from pykvd.client.queues.queue import Queue
+    from pykvd.client.txn import Operation
+    from pykvd.client.values import RangeResult
+
+DUE_AT_ONCE: Final = 4 * MOVES_AT_ONCE
+
+
+class Survey(NamedTuple):
+    """A queue at one revision. Of the long ranges it has the counts, and the first keys at most."""
+
+    now: int
+    """The member's time just before."""
+    began: float
+    """The same moment by the client's clock."""
+    jobs: RangeResult
+    ready: RangeResult
+    due: RangeResult
+    """The delayed jobs whose time has come."""
+    delayed: RangeResult
+    """The other delayed jobs."""
+    running: RangeResult
+    workers: RangeResult
+    others: list[RangeResult]
+    """The results of the caller's own reads."""
+
+    @property
+    def has_unmarked_jobs(self) -> bool:
+        """Whether there are more jobs than markers."""
+        states = self.ready, self.due, self.delayed, self.running
+        return self.jobs.count > sum(each.count for each in states)
+
+
+def survey(queue: Queue, deadline: float | None, *others: Operation) -> Plan[Survey]:
+    """Read a queue's state, in a time that does not grow with its backlog."""
+    keys = queue.keys
+    now = yield from queue.now(deadline)
+    began = queue.engine.clock()
+    later = keys.due_at(now + 1)
+    jobs, ready, due, delayed, running, workers, *rest = yield from queue.read(
+        get(keys.job, prefix=True, count_only=True),
+        get(keys.ready, prefix=True, count_only=True),
+        get(keys.due, later, limit=DUE_AT_ONCE),
+        get(later, prefix_end(keys.due), limit=1, keys_only=True),
+        get(keys.run, prefix=True, count_only=True),
+        get(keys.worker, prefix=True),
+        *others,
+        deadline=deadline,
+    )
+    return Survey(now, began, jobs, ready, due, delayed, running, workers, rest)
+
+
+def free_due(queue: Queue, seen: Survey, deadline: float | None) -> Plan[list[bool | Exception]]:
+    """Make the due jobs ready; return the outcomes as `Queue.move_each` does."""
+    keys = queue.keys
+    drafts = []
+    for marker in map(keys.marker, seen.due):
+        record = marker.record._replace(since=layout.time_in(marker.key[len(keys.due) :]))
+        draft = Draft().when(mod_revision(marker.key) == marker.revision)
+        draft.then(delete(marker.key), delete(keys.delay + marker.job_id))
+        drafts.append(draft.then(put(keys.ready + marker.job_id, record.encode())))
+    return queue.move_each(drafts, deadline)
+
+
+def abandoned(
+    queue: Queue, seen: Survey, deadline: float | None, revision: int = 0
+) -> Plan[list[Marker]]:
+    """Read the markers of the workers that are gone: those between the live workers' markers."""
+    if not seen.running.count:
+        return []
+    keys = queue.keys
+    alive = sorted(keys.run_of(each.key) for each in seen.workers if each.lease)
+    gaps = zip([keys.run, *map(prefix_end, alive)], [*alive, prefix_end(keys.run)], strict=True)
+    reads = [get(start, end, revision=revision) for start, end in gaps if start < end]
+    markers: list[Marker] = []
+    for at in range(0, len(reads), MOVES_AT_ONCE):
+        for found in (yield from queue.read(*reads[at : at + MOVES_AT_ONCE], deadline=deadline)):
+            markers += map(keys.marker, found)
+    # A newer marker may belong to a worker that has come since the survey.
+    return [each for each in markers if each.revision <= seen.workers.revision]
+
+
+def free_abandoned(
+    queue: Queue,
+    seen: Survey,
+    spread: Callable[[Record], float],
+    running: Container[bytes],
+    deadline: float | None,
+) -> Plan[list[bool | Exception]]:
+    """Count an attempt for each job of a dead worker, and have it wait again.
+
+    One of a worker's jobs may have killed it. So they come back at random times within their
+    `spread`, and are unlikely to meet again. The caller's own `running` markers are spared.
+    """
+    by_worker = defaultdict(list)
+    for marker in (yield from abandoned(queue, seen, deadline)):
+        if marker.key not in running:
+            by_worker[marker.key.removesuffix(marker.job_id)].append(marker)
+    requeued = []
+    for markers in by_worker.values():
+        for marker in markers:
+            record = marker.record
+            share = int.from_bytes(platforms.urandom(2)) / 0xFFFF
+            delay = share * spread(record) if len(markers) > 1 else 0
+            counted = record._replace(attempts=record.attempts + 1)
+            requeued.append(endings.Requeue(marker, counted, delay))
+    # A worker's key without a lease comes from a tool such as `import`, and would stay for ever.
+    copies = [each.key for each in seen.workers if not each.lease]
+    dropping = [Draft().when(lease_of(key) == 0).then(delete(key)) for key in copies]
+    yield from queue.move_each(dropping, deadline)
+    return (yield from endings.store(queue, requeued, deadline))
+
+
+def mark_unmarked(queue: Queue) -> Plan[list[bool | Exception]]:
+    """Give each job without a marker a new one. This reads all keys of the queue."""
+    keys = queue.keys
+    (start,) = yield from queue.read(get(keys.job, count_only=True))
+    with contextlib.suppress(errors.Compacted):
+        jobs = yield from queue.scan(keys.job, start.revision, keys_only=True)
+        unmarked = {each.key[len(keys.job) :]: each for each in jobs}
+        for prefix in (keys.ready, keys.due, keys.run):
+            for pair in (yield from queue.scan(prefix, start.revision, keys_only=True)):
+                unmarked.pop(keys.marker(pair).job_id, None)
+        named = yield from queue.scan(keys.name, start.revision)
+        names = {each.value: each.key[len(keys.name) :] for each in named}
+        delays = yield from queue.scan(keys.delay, start.revision)
+        times = {each.key[len(keys.delay) :]: layout.time_in(each.value) for each in delays}
+        drafts = []
+        for job_id, job in unmarked.items():
+            pairs = keys.waiting(job_id, Record(name=names.get(job_id)), times.get(job_id, 0))
+            draft = Draft().when(mod_revision(job.key) == job.mod_revision)
+            draft.when(version(keys.ready + job_id) == 0)
+            # Touching the job fails the same move of any other worker, wherever the marker is then.
+            touch = put(job.key, b"", ignore_value=True, ignore_lease=True)
+            drafts.append(draft.then(touch, *(put(*pair) for pair in pairs)))
+        return (yield from queue.move_each(drafts))
+    return []

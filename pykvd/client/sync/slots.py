@@ -1,0 +1,164 @@
+"""The slots of `work` with blocking calls: threads, or with one slot the caller's own."""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import contextvars
+import math
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from pykvd.client.errors import ClientClosed
+from pykvd.client.runtime.forking import OwningProcess
+from pykvd.client.runtime.threads import Job
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.client.queues.worker import Run, Worker
+    from pykvd.client.sync.lease import Lease
+    from pykvd.client.sync.runner import Runner
+
+HUNG_MAX: Final = 20
+"""`work` raises once so many threads are still running after their `job_timeout`."""
+
+
+def work(runner: Runner, worker: Worker[Lease], handler: Callable[[Run[Lease]], object]) -> None:
+    """Run a worker until it ends, and raise its error."""
+    runner.check()
+    worker.wake = _Bell()
+    owner = OwningProcess()
+    slots = _Slots(worker, handler)
+
+    def talk_to_store() -> None:
+        with contextlib.suppress(ClientClosed):  # the caller's thread notices that itself
+            runner.settle(worker.run(slots.start))
+
+    try:
+        # The requests have a thread of their own, where Ctrl-C cannot cut a write short.
+        Job(talk_to_store, slots.callers_bell.set).start_thread()
+        while not worker.may_return():
+            slots.tend()
+            if runner.closed:
+                raise ClientClosed  # noqa: TRY301
+    except BaseException as failure:
+        # A child that the handler has forked must leave the job to its parent.
+        if not owner.inherited:
+            worker.interrupt(failure)
+            while not worker.may_return():
+                slots.callers_bell.wait(worker.expire(slots.abandon))
+        raise
+    finally:
+        slots.close()
+    if worker.error:
+        raise worker.error
+
+
+class _Bell:
+    """An event that wakes one waiter, and is then clear again. An interrupt cannot break it."""
+
+    def __init__(self) -> None:
+        self._lock = _thread.allocate_lock()
+        self._lock.acquire()
+
+    def set(self) -> None:
+        if self._lock.locked():
+            with contextlib.suppress(RuntimeError):  # another thread was faster
+                self._lock.release()
+
+    def clear(self) -> None:
+        self._lock.acquire(blocking=False)
+
+    def is_set(self) -> bool:
+        return not self._lock.locked()
+
+    def wait(self, timeout: float = -1) -> bool:
+        return self._lock.acquire(timeout=timeout)
+
+
+class _Slots:
+    """The threads that call a worker's handler. They are started when they are first needed."""
+
+    def __init__(self, worker: Worker[Lease], handler: Callable[[Run[Lease]], object]) -> None:
+        self._worker = worker
+        self._handler = handler
+        self._context = contextvars.copy_context()
+        self._owner = OwningProcess()
+        self._has_threads = worker.slots > 1 or worker.timeout < math.inf
+        self._waiting: deque[Run[Lease]] = deque()
+        self._bell = _Bell()
+        self.callers_bell = _Bell()
+        """Wakes the caller of `work`."""
+        self._started = self._abandoned = 0
+        self._in_handler: set[Run[Lease]] = set()
+        self._hung: set[Run[Lease]] = set()
+        self._is_closed = False
+
+    def start(self, runs: list[Run[Lease]]) -> None:
+        """Hand jobs to the threads."""
+        if self._has_threads:
+            while self._started - self._abandoned < len(self._worker.held):
+                self._context.copy().run(lambda: Job(self._serve).start_thread())
+                self._started += 1
+        self._waiting += runs
+        (self._bell if self._has_threads else self.callers_bell).set()
+
+    def tend(self) -> None:
+        """In the caller's thread: run the next job if that is the only slot, else wait a moment."""
+        if self._waiting and not self._has_threads:
+            self._call(self._waiting.popleft())
+        else:
+            self.callers_bell.wait(self._worker.expire(self.abandon))
+
+    def abandon(self, run: Run[Lease]) -> None:
+        """Leave a thread whose time is up to itself; the slot gets a new one."""
+        self._abandoned += 1
+        self._hung = {each for each in (*self._hung, run) if each in self._in_handler}
+        if len(self._hung) >= HUNG_MAX:
+            text = (
+                f"{len(self._hung)} handlers are still running after their job_timeout; give "
+                "their blocking calls a timeout, and start the process again"
+            )
+            self._worker.fail(RuntimeError(text))
+
+    def close(self) -> None:
+        """Let the idle threads end."""
+        self._is_closed = True
+        self._bell.set()
+
+    def _serve(self) -> None:
+        while not self._is_closed:
+            try:
+                run = self._waiting.popleft()
+            except IndexError:
+                self._bell.wait()
+                continue
+            # Each thread wakes only the next, so one thread may do a batch of short jobs alone.
+            if self._waiting:
+                self._bell.set()
+            if not self._call(run):
+                return
+            del run  # an idle thread must not keep the last payload in memory
+        self._bell.set()
+
+    def _call(self, run: Run[Lease]) -> bool:
+        """Call the handler; False if the job's time was up before it ended."""
+        worker = self._worker
+        returned = failure = None
+        if not worker.begin(run):
+            return True
+        try:
+            self._in_handler.add(run)
+            returned = self._handler(run)
+        except BaseException as error:
+            is_interrupt = not isinstance(error, Exception)
+            if self._owner.inherited or (is_interrupt and not self._has_threads):
+                raise
+            failure = error
+            if is_interrupt:
+                worker.fail(error)
+        finally:
+            self._in_handler.discard(run)
+        self._owner.check("job")
+        return worker.report(run, returned, failure)

@@ -1,0 +1,201 @@
+"""The items of earlier releases, and other keys under a queue's name; on virtual time."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from pykvd.client import JobFailed, errors
+from tests.harness.old_queues import claiming, delayed, item_key
+from tests.unit.client.virtual_runs import at_level, running, take, work
+
+pytestmark = pytest.mark.slow
+CALLS = pytest.mark.parametrize("call", ["get", "claim", "work"])
+
+
+async def drain(queue, call="get"):
+    taken = []
+    if call == "work":
+        await queue.work(lambda job: taken.append(job.value), concurrency=3, burst=True)
+    with suppress(errors.QueueEmpty):
+        while call != "work":
+            taken.append(await take(queue, call, blocking=False))
+    return taken
+
+
+@pytest.mark.quick
+@CALLS
+def test_old_items_come_in_their_order_and_before_the_new_jobs_of_their_priority(world, call):
+    @running(world)
+    async def _(client):
+        queue = client.priority_queue("q")
+        for priority in (5, 0, 3):
+            await queue.put(f"{priority} new", priority)
+        for priority in (5, 1, 0):
+            await client.put_many({item_key(b"q", priority): f"{priority} item {n}" for n in "ab"})
+        taken = await drain(queue, call)
+        assert (len(taken), taken) == (9, sorted(taken))
+
+        await client.queue("f").put("3")
+        for key, value in zip([item_key(b"f") for _ in range(3)][::-1], "012", strict=True):
+            await client.put(key, value)
+        assert await drain(client.queue("f"), call) == [b"0", b"1", b"2", b"3"]
+        assert not world.store.keys(b"")
+
+
+@CALLS
+@pytest.mark.parametrize("old_client_has_namespace", [False, True])
+def test_an_item_that_is_claimed_or_delayed_in_any_namespace_waits_for_that(
+    world, call, old_client_has_namespace
+):
+    @running(world)
+    async def _(client):
+        views = [(client, b"/shop/q"), (client.namespace("/shop/"), b"q")]
+        (old, old_name), (new, name) = views[::-1] if old_client_has_namespace else views
+        lease = await client.lease(600)
+        await old.txn().then(*delayed(item_key(old_name), "delayed", lease)).commit()
+        await old.put(key := item_key(old_name), "claimed")
+        assert await claiming(old, key, lease).commit()
+        await old.put(item_key(old_name), "free")
+        assert await new.queue(name).counts() == (1, 1, 1, 0)
+        assert await drain(new.queue(name), call) == [b"free"]
+        await lease.revoke()
+        assert await drain(new.queue(name), call) == [b"delayed", b"claimed"]
+
+
+def test_an_adopted_job_keeps_its_key_and_lease_and_cancel_and_result_take_that_key(world):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        keys = {value: item_key(b"q") for value in (b"retried", b"fails", b"done", b"expires")}
+        for value, key in keys.items():
+            await client.put(key, value, ttl=30 if value == b"expires" else None)
+        waiting = asyncio.ensure_future(queue.result(keys[b"done"]))
+
+        def handler(job):
+            assert (job.key, job.name) == (keys[job.value], None)
+            if job.value != b"done":
+                raise errors.GiveUp if job.value == b"fails" else errors.Retry(600)
+            return "ok"
+
+        await queue.work(handler, result_ttl=60, burst=True)
+        assert (await waiting, await queue.counts()) == ("ok", (0, 0, 2, 1))
+        with pytest.raises(JobFailed):
+            await queue.result(keys[b"fails"])
+        assert await queue.cancel(keys[b"retried"])
+        await asyncio.sleep(35)
+        assert not world.store.keys(b"q#/job/")
+
+
+@CALLS
+def test_other_keys_under_the_name_are_left_alone_and_the_first_is_named_once(world, call, caplog):
+    @running(world)
+    async def _(client):
+        async with client.lock("q", on_lost="raise"):
+            await client.queue("q/new").put_many([""] * 40)
+            await client.put(item_key(b"q/old"), "")
+            assert await drain(client.queue("q"), call) == []
+            assert not caplog.messages
+            await client.put_many({"q/last-run": "", "q/" + "1" * 19: ""})
+            spared = world.store.keys(b"")
+            for _ in range(2):
+                await client.put(item_key(b"q"), "own")
+                assert await drain(client.queue("q"), call) == [b"own"]
+            assert (await client.queue("q").clear(), world.store.keys(b"")) == (0, spared)
+            with pytest.raises(ValueError, match="inbox=True"):
+                await client.queue("q").cancel("q/last-run")
+
+    (message,) = caplog.messages
+    assert f"'q/{'1' * 19}'" in message
+    assert "inbox=True" in message
+
+
+@CALLS
+def test_an_inbox_takes_any_key_but_those_of_locks_and_nested_queues(world, call, caplog):
+    @running(world)
+    async def _(client):
+        async with client.lock("q", on_lost="raise"):
+            await client.queue("q/new").put("")
+            await client.put_many({item_key(b"q/old"): "", "q/a#/b": ""})
+            spared = world.store.keys(b"")
+            names = "dead/doc", "2027/" + "1" * 19, "10001/7", "https://example.org/a", "ready"
+            for name in names:
+                await client.put(f"q/{name}", name, ttl=600)
+            queue = client.queue("q", inbox=True)
+            assert await queue.counts() == (5, 0, 0, 0)
+            assert await drain(queue, call) == [*map(str.encode, names)]
+            assert world.store.keys(b"") == spared
+
+    assert caplog.messages == ["the queue 'q' leaves 'q/a#/b' alone, as it contains '#/'"]
+
+
+def test_an_inbox_key_is_a_job_with_that_name_which_never_runs_twice_at_once(world):
+    events = []
+
+    @running(world)
+    async def _(client):
+        async def handler(job):
+            events.append((job.key, job.name, job.value))
+            if job.value == b"draft":
+                await client.put("q/doc", "final")
+            await asyncio.sleep(5)
+            events.append("end")
+            return job.value
+
+        queue = client.queue("q", inbox=True)
+        await client.put("q/doc", "draft")
+        await queue.work(handler, concurrency=2, burst=True, result_ttl=60)
+        assert await queue.result("q/doc") == b"final"
+
+    assert events == [(b"q/doc", b"doc", b"draft"), "end", (b"q/doc", b"doc", b"final"), "end"]
+
+
+def test_two_dead_letters_of_one_inbox_key_are_both_kept(world):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q", inbox=True)
+        for value in ("first", "second"):
+            await client.put("q/doc", value)
+            await work(queue, fails=True, attempts=1)
+        assert [each.value for each in await queue.failed()] == [b"first", b"second"]
+
+
+def test_workers_share_a_long_old_backlog_and_each_item_comes_once(world):
+    @running(world)
+    async def _(client):
+        values = [b"%03d" % number for number in range(300)]
+        await client.put_many({item_key(b"q"): value for value in values})
+        async with world.client(2) as other:
+            parts = await asyncio.gather(drain(client.queue("q"), "work"), drain(other.queue("q")))
+        assert (sorted(parts[0] + parts[1]), all(parts)) == (values, True)
+
+
+def test_an_item_that_is_too_large_to_adopt_does_not_block_the_others(world, caplog):
+    @running(world)
+    async def _(client):
+        await client.put_many({item_key(b"q"): value for value in ("x" * 3000, "small")})
+        client._engine._max_request_bytes = 3000
+        assert await drain(client.queue("q"), "work") == [b"small"]
+        assert "cannot take" in caplog.text
+        assert len(await client.queue("q").get(blocking=False)) == 3000
+
+
+@pytest.mark.parametrize("permission", [None, "read"])
+def test_nothing_is_adopted_without_permission_and_no_denial_is_logged(permission, caplog):
+    @running(world := at_level(7))
+    async def _(client):
+        await client.put(item_key(b"q"), "old")
+        await client.queue("q").put("new")
+        for name in ("root", "app"):
+            await client.auth.add_role(name)
+            await client.auth.add_user(name, "secret")
+            await client.auth.grant_role(name, name)
+        await client.auth.grant_permission("app", "readwrite", "q#/", prefix=True)
+        if permission:
+            await client.auth.grant_permission("app", permission, "q/", prefix=True)
+        await client.auth.enable()
+        async with world.client(2, user="app", password="secret") as app:
+            assert await drain(app.queue("q"), "work") == [b"new"]
+            assert await app.queue("q").failed() == []
+
+    assert "denied" not in caplog.text
