@@ -22,8 +22,8 @@ NAMES = tuple(
         "queues",
         "recipes",
         "scan",
+        "schedules",
         "stm",
-        "turns",
         "watch",
     )
 )

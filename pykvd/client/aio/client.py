@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 # left, while Python exits, or during a fork.
 import pykvd.client.core.watch_multiplexer
 import pykvd.common.etcd.errors  # noqa: F401
-from pykvd.client.aio import dialling, functions, queues, recipes, stm, turns
+from pykvd.client.aio import dialling, functions, queues, recipes, schedules, stm
 from pykvd.client.aio.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.aio.lease import Lease
 from pykvd.client.aio.renewing import Renewer
@@ -27,7 +27,6 @@ from pykvd.client.inputs import arguments, formats, requests
 from pykvd.client.inputs import settings as setup  # the client has a method of that name
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
-from pykvd.client.recipes.turns import TTL
 from pykvd.client.services import batches, calls, conditional, counters, leases, touching
 from pykvd.client.txn import Draft
 from pykvd.client.wire.endpoint import IN_PROCESS
@@ -915,11 +914,11 @@ class AsyncClient:
 
         """
         from pykvd.client.schedules.periods import Periods  # noqa: PLC0415 - starts sooner
-        from pykvd.client.schedules.scheduling import Schedule  # noqa: PLC0415
+        from pykvd.client.schedules.scheduling import TTL, Schedule  # noqa: PLC0415
 
         functions.check("function", function)
         schedule = Schedule(name, Periods(when, tz), attempts, self._session(TTL), stop)
-        await turns.schedule(self._runner, schedule, function)
+        await schedules.schedule(self._runner, schedule, function)
 
     def register(
         self, key: Data, value: Data = b"", *, ttl: Duration = 10, timeout: Duration | None = None

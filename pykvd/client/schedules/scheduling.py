@@ -22,9 +22,9 @@ from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
 from pykvd.client.locks.mutex import Mutex
 from pykvd.client.recipes.session import L
-from pykvd.client.recipes.turns import Pace
 from pykvd.client.recipes.waiting import commit_spare
 from pykvd.client.runtime.log import jobs_logger
+from pykvd.client.schedules.pace import Pace
 from pykvd.client.schedules.periods import EPOCH
 from pykvd.client.schedules.records import Attempt, Keys, Record, Run, encoded
 from pykvd.client.services.error_texts import error_text
@@ -40,6 +40,8 @@ if TYPE_CHECKING:
     from pykvd.client.schedules.records import State
     from pykvd.client.txn import Condition
 
+TTL: Final = 20
+"""Seconds after a process's death until its run is free for another process."""
 STANDBY_POLL: Final = 1.0
 """Seconds between two looks at a run that another process makes."""
 IDLE_POLL: Final = 60.0
@@ -102,7 +104,7 @@ class Schedule(Generic[L]):
     def begin(self) -> Plan[datetime | None]:
         """Take the lock and return the period if one is due; else wait a while, and return None."""
         try:
-            attempt = yield from self.pace.unless_stopped(self._win_attempt(), lambda: True)
+            attempt = yield from self.pace.unless_stopped(self._win_attempt())
         except errors.EtcdError as error:
             yield from self.abandon()
             yield from self.pace.outlast(error)

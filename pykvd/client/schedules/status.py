@@ -8,8 +8,11 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.client.inputs.requests import range_request
+from pykvd.client.recipes.waiting import read
 from pykvd.client.schedules.records import ATTEMPT, RECORD, Keys
-from pykvd.client.services import calls
+from pykvd.client.services.recipe_keys import queue_place
+from pykvd.common.etcd.keyrange import prefix_end
+from pykvd.common.etcd.queue_keys import FOLDER
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -19,7 +22,7 @@ if TYPE_CHECKING:
     from pykvd.client.inputs.arguments import Data
     from pykvd.client.schedules.records import Run, State
 
-_PAGE: Final = 10_000
+_PAGE: Final = 2000
 
 
 @dataclass(frozen=True)
@@ -53,19 +56,28 @@ def schedule_status(engine: Engine, name: Data) -> Plan[ScheduleStatus | None]:
 
 def list_schedules(engine: Engine, prefix: Data = b"") -> Plan[list[ScheduleStatus]]:
     """Describe the schedules below `prefix`, by name. Reads the names of all keys below it."""
-    scan = calls.Scan(engine, range_request(prefix, prefix=True, keys_only=True), _PAGE, None)
-    names = set[bytes]()
-    while not scan.done:
-        page = yield from scan.page()
-        ours = (each.key for each in page if each.key.endswith((RECORD, ATTEMPT)))
-        # Keep the slash, because `Keys` removes one from the end of a name.
-        names.update(key[: key.rindex(b"/") + 1] for key in ours)
     found = []
-    for name in names:
+    for name in (yield from _names(engine, prefix)):
         with suppress(errors.NameConflict):  # another program's key has the same ending
             if status := (yield from schedule_status(engine, name)):
                 found.append(status)
     return sorted(found, key=lambda status: status.name)
+
+
+def _names(engine: Engine, prefix: Data) -> Plan[set[bytes]]:
+    """Return the possible names, each with a slash, because `Keys` removes one from the end."""
+    request = range_request(prefix, prefix=True, keys_only=True, limit=_PAGE)
+    names = set[bytes]()
+    while True:
+        page = yield from read(engine, request)
+        ours = (each.key for each in page if each.key.endswith((RECORD, ATTEMPT)))
+        names.update(key[: key.rindex(b"/") + 1] for key in ours)
+        if not (page.more and page.kvs):
+            return names
+        last = page.kvs[-1].key
+        # Skip the rest of a queue's keys, which may be millions.
+        place = queue_place(last)
+        request.key = prefix_end(place.queue + FOLDER) if place else last + b"\0"
 
 
 def _described(name: bytes, state: State) -> ScheduleStatus:

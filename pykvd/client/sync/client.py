@@ -21,9 +21,8 @@ from pykvd.client.inputs import arguments, formats, requests
 from pykvd.client.inputs import settings as setup  # the client has a method of that name
 from pykvd.client.recipes.session import Session
 from pykvd.client.recipes.stm import Memory
-from pykvd.client.recipes.turns import TTL
 from pykvd.client.services import batches, calls, conditional, counters, leases, touching
-from pykvd.client.sync import dialling, functions, queues, recipes, stm, turns
+from pykvd.client.sync import dialling, functions, queues, recipes, schedules, stm
 from pykvd.client.sync.admin import Auth, Cluster, Maintenance, Quotas
 from pykvd.client.sync.lease import Lease
 from pykvd.client.sync.renewing import Renewer
@@ -906,11 +905,11 @@ class Client:
 
         """
         from pykvd.client.schedules.periods import Periods  # noqa: PLC0415 - starts sooner
-        from pykvd.client.schedules.scheduling import Schedule  # noqa: PLC0415
+        from pykvd.client.schedules.scheduling import TTL, Schedule  # noqa: PLC0415
 
         functions.check("function", function)
         schedule = Schedule(name, Periods(when, tz), attempts, self._session(TTL), stop)
-        turns.schedule(self._runner, schedule, function)
+        schedules.schedule(self._runner, schedule, function)
 
     def register(
         self, key: Data, value: Data = b"", *, ttl: Duration = 10, timeout: Duration | None = None

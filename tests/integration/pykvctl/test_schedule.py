@@ -106,6 +106,7 @@ def test_list_shows_waiting_and_old_schedules_but_no_foreign_keys(client, schedu
         call.join()
     old = '{"format": 1, "period": "2020-01-01T03:00:00+00:00", "host": "a", "pid": 7}'
     client.put_many({f"{name}/old/last-run": old, f"{name}/other/last-run": "yesterday"})
+    client.queue(f"{name}/no-schedule").put_many(["job"] * 2100)  # more than a page
     lines = schedule("list", f"{name}/").stdout.decode().splitlines()
     new, old = (line.split("\t")[1:] for line in lines)
     assert new[:-1] == ["0 0 1 1 * (Asia/Tokyo)", "never", "-", "-", "-", "no"]

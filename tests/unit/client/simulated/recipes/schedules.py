@@ -7,7 +7,7 @@ from datetime import datetime
 from functools import partial
 
 from pykvd.client import errors, put
-from pykvd.client.recipes.turns import TTL
+from pykvd.client.schedules.scheduling import TTL
 from pykvd.common import clocks
 from tests.unit.client.simulated.plan import BARE
 from tests.unit.client.simulated.recipes.scenario import Scenario, Violation, require

@@ -1,10 +1,10 @@
-"""The loop of `schedule` for asyncio; `recipes.turns` explains it."""
+"""The loop of `schedule` for asyncio; `schedules.scheduling` makes its decisions."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from pykvd.client.aio import functions
 from pykvd.client.aio.acquisition import Acquisition
@@ -16,11 +16,8 @@ if TYPE_CHECKING:
 
     from pykvd.client.aio.lease import Lease
     from pykvd.client.aio.runner import Runner
-    from pykvd.client.recipes.turns import Turn
     from pykvd.client.schedules.scheduling import Schedule
     from pykvd.client.txn import Condition
-
-U = TypeVar("U", bound="Turn")
 
 
 async def schedule(
@@ -33,20 +30,22 @@ async def schedule(
         use = Acquisition(runner, runs)
         try:
             if period := await use.run(runs.begin()):
-                await _take_turn(use, partial(function, period, runs.held()))
+                await _run(use, partial(function, period, runs.held()))
         finally:
             if use.active:
                 await use.abandon()
 
 
-async def _take_turn(use: Acquisition[U], function: Callable[[], Awaitable[object]]) -> None:
-    """Call the program's function, and end the turn with its outcome."""
+async def _run(
+    use: Acquisition[Schedule[Lease]], function: Callable[[], Awaitable[object]]
+) -> None:
+    """Call the program's function, and store its outcome."""
     try:
         await functions.call(function)
     except GeneratorExit:
         raise
     except BaseException as failure:
-        # A child that the function has forked must leave the turn to its parent.
+        # A child that the function has forked must leave the run to its parent.
         if use.inherited:
             raise
         if not isinstance(failure, Exception):
@@ -55,5 +54,5 @@ async def _take_turn(use: Acquisition[U], function: Callable[[], Awaitable[objec
             raise
         await use.run(use.recipe.end(failure))
     else:
-        use.check("job or run")
+        use.check("run")
         await use.run(use.recipe.end(None))

@@ -1,12 +1,12 @@
-"""The loop of `schedule` with blocking calls; `recipes.turns` explains it."""
+"""The loop of `schedule` with blocking calls; `schedules.scheduling` makes its decisions."""
 
-# Written by `make generate` from pykvd/client/aio/turns.py: change that one.
+# Written by `make generate` from pykvd/client/aio/schedules.py: change that one.
 
 from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from pykvd.client.errors import EtcdError
 from pykvd.client.sync import functions
@@ -16,13 +16,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from datetime import datetime
 
-    from pykvd.client.recipes.turns import Turn
     from pykvd.client.schedules.scheduling import Schedule
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.runner import Runner
     from pykvd.client.txn import Condition
-
-U = TypeVar("U", bound="Turn")
 
 
 def schedule(
@@ -35,20 +32,20 @@ def schedule(
         use = Acquisition(runner, runs)
         try:
             if period := use.run(runs.begin()):
-                _take_turn(use, partial(function, period, runs.held()))
+                _run(use, partial(function, period, runs.held()))
         finally:
             if use.active:
                 use.abandon()
 
 
-def _take_turn(use: Acquisition[U], function: Callable[[], object]) -> None:
-    """Call the program's function, and end the turn with its outcome."""
+def _run(use: Acquisition[Schedule[Lease]], function: Callable[[], object]) -> None:
+    """Call the program's function, and store its outcome."""
     try:
         functions.call(function)
     except GeneratorExit:
         raise
     except BaseException as failure:
-        # A child that the function has forked must leave the turn to its parent.
+        # A child that the function has forked must leave the run to its parent.
         if use.inherited:
             raise
         if not isinstance(failure, Exception):
@@ -57,5 +54,5 @@ def _take_turn(use: Acquisition[U], function: Callable[[], object]) -> None:
             raise
         use.run(use.recipe.end(failure))
     else:
-        use.check("job or run")
+        use.check("run")
         use.run(use.recipe.end(None))
