@@ -15,11 +15,12 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from pykvd.api.console.address import ROOT
+from pykvd.api.console.address import QUEUES, ROOT
 from pykvd.api.console.files import console_routes
 from pykvd.api.gateway import Gateway
 from pykvd.api.gateway.errors import error_response
 from pykvd.api.gateway.routes import ROUTES, find_method
+from pykvd.api.http import queues
 from pykvd.client.transport import CallError
 from pykvd.common.status import Code
 from pykvd.config.sizes import json_bytes
@@ -63,7 +64,11 @@ class Relay:
             if method.client_streaming or method.server_streaming:
                 self.streams[path] = async_stream(partial(self._stream, path))
             else:
-                self.unary[path] = partial(self._unary, path)
+                self.unary[path] = self.handler(path)
+
+    def handler(self, path: str) -> UnaryHandler:
+        """The handler that forwards a unary method, also one that the gateway lacks."""
+        return partial(self._unary, path)
 
     def _unary(self, path: str, call: Call, payload: bytes) -> None:
         task = asyncio.get_running_loop().create_task(self._pass_on(path, call, payload))
@@ -133,6 +138,7 @@ class LocalConsole:
         )
         served = self._gateway.routes() | console_routes(local=True)
         served["/doctor"] = async_handler(partial(_doctor, examine))
+        served[QUEUES] = async_handler(partial(queues.answer, relay.handler))
         routes = {secret + path: _below(secret, handler) for path, handler in served.items()}
         limits = HttpLimits(max_body_bytes=json_bytes(MESSAGE_BYTES))
         self._http = HttpServer(

@@ -6,6 +6,7 @@ from pykvd.config import Config
 from pykvd.net.http.hosts import is_loopback
 
 ROOT: Final = "/ui/"
+QUEUES: Final = "/ui/queues/"
 
 
 def missing_flags(config: Config) -> list[str]:

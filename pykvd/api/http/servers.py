@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from pykvd.api.console.address import ROOT, missing_flags
+from pykvd.api.console.address import QUEUES, ROOT, missing_flags
 from pykvd.api.console.files import console_routes, disabled_routes
 from pykvd.api.gateway import Gateway
 from pykvd.api.gateway.errors import refusal
@@ -103,7 +103,7 @@ class HttpServers:
             routes |= self._gateway.routes()
             routes["/openapi.json"] = about.get_only(about.openapi)
         if not config.discovery_only:
-            routes |= _console(config)
+            routes |= _console(config, services)
         if config.enable_pprof or config.log_level == "debug":
             routes |= pprof_routes()
         hosts, other_hosts = _hosts(config)
@@ -145,11 +145,18 @@ def _hosts(config: Config) -> tuple[Hosts, Hosts]:
     return Hosts(config.host_whitelist, own), Hosts(own=(*config.host_whitelist, *own))
 
 
-def _console(config: Config) -> dict[str, Handler]:
+def _console(config: Config, services: Services) -> dict[str, Handler]:
     """Return the console's routes, or a page that names the flags that enable it."""
     if missing := missing_flags(config):
         return disabled_routes(" and ".join(missing))
-    return console_routes(local=config.enable_ui is None)
+
+    async def answer_queues(exchange: Exchange) -> Response:
+        # This imports the client library, which most members never need.
+        from pykvd.api.http import queues  # noqa: PLC0415
+
+        return await queues.answer(services.unary.__getitem__, exchange)
+
+    return console_routes(local=config.enable_ui is None) | {QUEUES: async_handler(answer_queues)}
 
 
 def _starting(exchange: Exchange) -> None:

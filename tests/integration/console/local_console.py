@@ -13,9 +13,9 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def local_console(endpoint: str) -> Iterator[str]:
+def local_console(endpoint: str, *flags: str) -> Iterator[str]:
     """The address that `pykvctl ui` prints, without the last part, `/ui/`."""
-    command = [sys.executable, "-m", "pykvctl", "--endpoints", endpoint, "ui"]
+    command = [sys.executable, "-m", "pykvctl", "--endpoints", endpoint, *flags, "ui"]
     with subprocess.Popen(
         [*command, "--no-browser"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as process:

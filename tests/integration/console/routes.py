@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from tests.harness import Server
+    from tests.harness.certificates import Pair
 
 
 class Route(StrEnum):
@@ -39,14 +40,21 @@ def console_url(route: Route, server: Server) -> Iterator[str]:
 
 
 @contextmanager
-def plain_nginx(server: Server, *directives: str, host: str = "$http_host") -> Iterator[str]:
-    """The URL of an nginx that has only a `proxy_pass`, a `host` header and these directives."""
+def plain_nginx(
+    server: Server, *directives: str, host: str = "$http_host", tls: Pair | None = None
+) -> Iterator[str]:
+    """The URL of an nginx that has only a `proxy_pass`, a `host` header and these directives.
+
+    With `tls` it serves HTTPS.
+    """
 
     def plain_site(manual: str) -> str:
         address = manual.split("listen ")[1].split(maxsplit=1)[0]
         rules = [f"proxy_pass {server.url};", f"proxy_set_header Host {host};", *directives]
         location = f"location / {{ {' '.join(rules)} }}"
+        if tls:
+            address += f" ssl; ssl_certificate {tls.cert}; ssl_certificate_key {tls.key}"
         return f"server {{ listen {address}; {location} }}"
 
     with in_front_of([server.endpoint], Intermediary.NGINX, edit=plain_site) as front:
-        yield f"http://{front.endpoint}"
+        yield f"{'https' if tls else 'http'}://{front.endpoint}"

@@ -34,6 +34,8 @@ ADDRESSES = [
     "#/key//all/json?tab=history",
     "#/watch//all/",
     "#/leases",
+    "#/queues",
+    "#/queues/mail",
     "#/cluster",
     "#/load",
     "#/access",
@@ -47,6 +49,7 @@ def filled(client: Client) -> None:
     client.put("/all/json", '{"a": [1, false, null], "b": "text"}')
     client.put("/all/gone", "x")
     client.delete("/all/gone")
+    client.queue("mail").put("payload")
 
 
 def settle(page: Any) -> None:

@@ -7,7 +7,11 @@ from __future__ import annotations
 
 import json
 import os
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from datetime import timedelta
 from pathlib import Path
+from threading import Event
 from typing import TYPE_CHECKING
 
 import pytest
@@ -17,6 +21,8 @@ from tests.integration.cluster.cluster import clustered
 from tests.integration.console.browser import console
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from playwright.sync_api import Browser, Page
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_cpu]
@@ -58,6 +64,33 @@ def fill(client: Client) -> None:
         client.put(f"/shop/services/api-{number}", f"10.0.0.{number}", lease=client.lease(3600))
 
 
+@contextmanager
+def working(client: Client) -> Iterator[None]:
+    """Three queues, one of them with a worker, and two schedules, one of which has failed."""
+
+    def refuse(*_: object) -> None:
+        raise ConnectionError("the bank does not respond")
+
+    client.queue("payments").put_many(["order 7", "order 9"])
+    client.queue("payments").work(refuse, attempts=1, burst=True)
+    client.queue("thumbnails").put_many(["a.png"] * 5)
+    client.queue("thumbnails").put("b.png", delay=600)
+    stop = Event()
+    with client.queue("thumbnails").claim(), ThreadPoolExecutor() as pool:
+        pool.submit(client.schedule, "clean-up", timedelta(hours=1), lambda *_: None, stop=stop)
+        pool.submit(client.schedule, "invoices", timedelta(days=1), refuse, stop=stop)
+        try:
+            yield
+        finally:
+            stop.set()
+
+
+def set_length(queue, waiting: int) -> None:
+    while queue.counts().waiting > waiting:
+        queue.get()
+    queue.put_many(["welcome"] * (waiting - queue.counts().waiting))
+
+
 def test_the_manuals_screenshots_can_be_taken_from_a_live_cluster(
     browser: Browser, tmp_path: Path
 ) -> None:
@@ -79,6 +112,14 @@ def test_the_manuals_screenshots_can_be_taken_from_a_live_cluster(
                 shoot(page, "keys", ".listing time", ".tree :text('log-level')", "#verdict.ok")
                 page = tab.open("#/key//shop/config/limits?tab=history")
                 shoot(page, "history", ".diff")
+                with working(client):
+                    page.set_viewport_size(SIZE | {"height": 760})
+                    client.queue("mail").put("welcome")
+                    page = tab.open("#/queues")
+                    for waiting in (12, 30, 41, 36):
+                        set_length(client.queue("mail"), waiting)
+                        page.get_by_role("img", name=f"now waiting {waiting}").wait_for()
+                    shoot(page, "queues", ".schedules .failure", "#verdict.ok")
             size = SIZE | {"height": 1010}
             with console(browser, leader.url, viewport=size, color_scheme="dark") as tab:
                 page = tab.open("#/cluster")
@@ -87,4 +128,4 @@ def test_the_manuals_screenshots_can_be_taken_from_a_live_cluster(
                     client.put("/shop/visits", str(number))
                     if number % 100 == 0 and page.locator(".plot path").count():
                         break
-                shoot(page, "cluster", ".card.down", "#verdict:not(.ok)")
+                shoot(page, "cluster", ".card.down", "#verdict summary:has-text('is down')")

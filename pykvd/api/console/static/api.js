@@ -17,9 +17,7 @@ export const announce = (name) => document.dispatchEvent(new Event(name));
 export class ApiError extends Error {
   constructor(status, code, reason) {
     super(explain(reason, user));
-    this.reason = reason;
-    this.status = status;
-    this.code = code;
+    Object.assign(this, { status, code, reason });
   }
 }
 

@@ -10,12 +10,13 @@ import * as keys from "./keys.js";
 import * as leases from "./leases.js";
 import * as load from "./load.js";
 import { logOut } from "./login.js";
+import * as queues from "./queues.js";
 import { routeOf } from "./route.js";
 import { showVerdict } from "./verdict.js";
 import * as watch from "./watch.js";
 
 /** A page's `mount(root, signal, route, go)` shows it until the signal is aborted, and may return a function that takes the next route. */
-const PAGES = { keys, watch, leases, cluster, load, access };
+const PAGES = { keys, watch, leases, queues, cluster, load, access };
 
 const main = document.querySelector("main");
 const who = document.querySelector("#who");
@@ -110,6 +111,6 @@ addEventListener("unhandledrejection", (event) => {
   if (current) tell(event.reason.message);
 });
 
-addEventListener("hashchange", navigate);
+addEventListener("hashchange", () => (session.isAsking ? history.state && stripAddress() : navigate()));
 show();
 showVerdict(document.querySelector("#verdict"));

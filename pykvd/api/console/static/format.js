@@ -1,13 +1,9 @@
 // Formats numbers, sizes and times in the user's locale.
 
-const number = new Intl.NumberFormat();
 const short = new Intl.NumberFormat(undefined, { maximumSignificantDigits: 3 });
-const moment = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
-const clock = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
-const full = new Intl.DateTimeFormat(undefined, { timeStyle: "medium" });
 const relative = new Intl.RelativeTimeFormat(undefined, { numeric: "auto" });
 
-export const count = (value) => number.format(value);
+export const count = new Intl.NumberFormat().format;
 
 /** `1 key`, `1,234 keys`. */
 export const counted = (value, noun) => `${count(value)} ${noun}${Number(value) === 1 ? "" : "s"}`;
@@ -39,12 +35,14 @@ export const now = () => Date.now() + skew.ms;
 /** A time of the API in milliseconds; 0 if it is not known. */
 export const fromNanos = (nanoseconds = 0) => Number(nanoseconds) / 1e6;
 
-export const time = (milliseconds) => moment.format(milliseconds);
+const timeFormat = (style) => new Intl.DateTimeFormat(undefined, style).format;
+
+export const time = timeFormat({ dateStyle: "medium", timeStyle: "medium" });
 
 /** The time of day with seconds. */
-export const exact = (milliseconds) => full.format(milliseconds);
+export const exact = timeFormat({ timeStyle: "medium" });
 
-export const hour = (milliseconds) => clock.format(milliseconds);
+export const hour = timeFormat({ timeStyle: "short" });
 
 const STEPS = Object.entries({ day: 86400, hour: 3600, minute: 60, second: 1 });
 

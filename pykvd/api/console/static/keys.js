@@ -28,6 +28,7 @@ export function mount(root, mounted, route, go) {
   let planted = null;
   let given = null;
   const [nextTree, nextPane, nextSearch] = [signals(mounted), signals(mounted), signals(mounted)];
+  const here = (changes) => addressOf(route.path, route.folder, { ...route.query, ...changes });
   root.append(page);
 
   const separator = h("input", {
@@ -36,7 +37,7 @@ export function mount(root, mounted, route, go) {
     maxlength: 8,
     "aria-label": "Split names at",
     title: "Folder separator in key names",
-    onchange: () => go(addressOf(route.path, route.folder, { ...route.query, sep: separator.value === "/" ? "" : separator.value })),
+    onchange: () => go(here({ sep: separator.value === "/" ? "" : separator.value })),
   });
   const found = h("div", { class: "found", hidden: true });
   const box = h("input", {
@@ -79,7 +80,7 @@ export function mount(root, mounted, route, go) {
     const text = box.value;
     found.hidden = !text;
     // The URL includes the search too.
-    if (text !== searched) go(addressOf(route.path, route.folder, { ...route.query, find: text }), { quiet: true });
+    if (text !== searched) go(here({ find: text }), { quiet: true });
     searched = text;
     if (tree) tree.element.hidden = Boolean(text);
     if (!text) return;
@@ -87,14 +88,11 @@ export function mount(root, mounted, route, go) {
     keepShowing(searching, (signal) => (firstResult = search(found, text, { within, revision: route.revision, signal, query: route.query })));
   }
 
-  const travel = button(
-    "Show the keys of another time",
-    async () => {
-      const revision = await askMoment("Show the keys as of");
-      if (revision) go(addressOf(route.path, route.folder, { ...route.query, rev: revision }));
-    },
-    { symbol: "clock", quiet: true },
-  );
+  const chooseTime = async () => {
+    const revision = await askMoment("Show the keys as of");
+    if (revision) go(here({ rev: revision }));
+  };
+  const travel = button("Show the keys of another time", chooseTime, { symbol: "clock", quiet: true });
   const banner = h("div", { class: "banner", hidden: true });
   const split = h("label", { class: "split-at" }, "split at ", separator);
   const unread = waiting(h("span", {}, "Without a quorum, ", h("code", {}, "pykvctl get --consistency=s"), " reads a member's local copy, which may be stale."));
@@ -102,14 +100,14 @@ export function mount(root, mounted, route, go) {
 
   /** Show that a past revision is displayed, and how to return to the present. */
   async function warn() {
-    const { revision, query } = route;
+    const { revision } = route;
     banner.hidden = !revision;
     if (!revision) return;
     const when = h("strong", {}, `revision ${revision}`);
     replace(
       banner,
       h("span", {}, "As of ", when),
-      h("a", { href: addressOf(route.path, route.folder, { ...query, rev: "" }) }, "Back to now"),
+      h("a", { href: here({ rev: "" }) }, "Back to now"),
     );
     const moment = await momentOf(revision).catch(() => "");
     if (moment) when.textContent = moment;

@@ -18,12 +18,13 @@ function ceiling(value) {
  * A plot of `series` (`{name, values}`) over `moments` in milliseconds. `write` turns a value into
  * text; a value is null where there is none; `marks` are moments with a meaning (`{time, text}`).
  */
-export function plot(title, moments, series, { write = String, marks = [] } = {}) {
+export function plot(title, moments, series, { write = String, marks = [], small } = {}) {
   // The letters keep their size on a phone.
-  const WIDTH = innerWidth < 700 ? 340 : 640;
-  const [first, last] = [moments[0] ?? 0, moments.at(-1) ?? 1];
+  const WIDTH = small || innerWidth < 700 ? 340 : 640;
+  const last = moments.at(-1);
+  const first = Math.min(moments[0], last - 6000);
   const top = ceiling(Math.max(...series.flatMap(({ values }) => values), 0));
-  const x = (time) => LEFT + ((time - first) / Math.max(1, last - first)) * (WIDTH - LEFT - 8);
+  const x = (time) => LEFT + ((time - first) / (last - first)) * (WIDTH - LEFT - 8);
   const y = (value) => HEIGHT - BOTTOM - (value / top) * (HEIGHT - BOTTOM - 8);
   const seen = marks.filter(({ time }) => time >= first && time <= last);
   const told = (values, at) => (values.at(at) === null ? "–" : write(values.at(at) ?? 0));

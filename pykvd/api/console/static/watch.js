@@ -1,7 +1,7 @@
 // Any prefix as a live table of changes. A log cannot be read again like other views: after a break it
 // continues if the store still has its history, and otherwise a row marks the gap.
 
-import { between, contact, isDenied, isOutOfRange, isSamePair, pair, range, restoresOf, streamWatch, unless } from "./api.js";
+import { between, contact, isDenied, isOutOfRange, isSamePair, pair, range, restoresOf, session, streamWatch, unless } from "./api.js";
 import { equal, fromShown, fromText, prefixRange, show, startsWith, toAddress, toBase64 } from "./bytes.js";
 import { button, failure, h, replace, sheet, statusLine, table } from "./dom.js";
 import { count, counted, exact, now, time } from "./format.js";
@@ -16,7 +16,7 @@ const ROWS = 300;
 const RESTORE_MARKER = fromText("\0pykvd/restored/");
 
 /** A new log of the changes below `path`. `positions` has the revision from which each range continues, by its first key. */
-const newLog = (path) => ({ path, rows: h("tbody"), seen: 0, dropped: 0, gaps: new Set(), positions: new Map(), lastChange: null, replacements: 0 });
+const newLog = (path) => ({ path, user: session.user, rows: h("tbody"), seen: 0, dropped: 0, gaps: new Set(), positions: new Map(), lastChange: null, replacements: 0 });
 
 /** The log outlives the page, so that going back to it continues it; but no other user gets it. */
 let log = null;
@@ -184,7 +184,7 @@ export function mount(root, mounted, route, go) {
     signal.addEventListener("abort", () => paused && log && pause.click());
     route = next;
     prefix.value = show(route.path);
-    if (!log || !equal(log.path, route.path)) log = newLog(route.path);
+    if (log?.user !== session.user || !equal(log.path, route.path)) log = newLog(route.path);
     replace(foot);
     replace(state);
     replace(changes, table("Changes", "changes", ["Received", "Change", "Key", "Value", "Revision"], [log.rows, foot]));

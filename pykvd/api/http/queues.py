@@ -1,0 +1,158 @@
+"""The requests of the console's page Queues, answered by the code that `pykvctl queue` runs.
+
+A request is a JSON object in a POST below `/ui/queues/`. In both directions bytes are base64, and
+times are milliseconds since the epoch. Errors have the form of the JSON gateway's.
+"""
+
+from __future__ import annotations
+
+import json
+from base64 import b64decode, b64encode
+from dataclasses import asdict
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from pykvd.api.console.address import QUEUES
+from pykvd.api.gateway.errors import error_response
+from pykvd.api.http.as_caller import run_as_caller
+from pykvd.client.errors import EtcdError
+from pykvd.client.queues import adoption, dead_letters, inspection, removal
+from pykvd.client.queues.queue import Queue
+from pykvd.client.schedules.status import list_schedules, schedule_status
+from pykvd.common.status import Code
+from pykvd.net.http import Response
+from pykvd.net.http.message import JSON, method_not_allowed, not_found
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from pykvd.api.http.as_caller import Handlers
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+    from pykvd.client.values import DeadLetter
+    from pykvd.net.http import Exchange
+
+    Fields = dict[str, Any]
+
+#: How many waiting jobs, and how many dead letters, the page shows of a queue.
+SHOWN: Final = 20
+#: How much of a payload the page gets.
+PAYLOAD_BYTES: Final = 2000
+_HEADERS: Final = (("Content-Type", JSON), ("Cache-Control", "no-store"))
+
+
+async def answer(handlers: Handlers, exchange: Exchange) -> Response:
+    """Serve a request below `QUEUES` with its caller's permissions."""
+    method = _METHODS.get(exchange.head.path.removeprefix(QUEUES))
+    if method is None:
+        return not_found()
+    if exchange.head.method != "POST":
+        return method_not_allowed("POST")
+    try:
+        plan = partial(method, **_arguments(exchange.body))
+        result = await run_as_caller(handlers, exchange, plan)
+    except EtcdError as error:
+        return error_response(error.code, error.message)
+    except (TypeError, ValueError) as error:
+        return error_response(Code.INVALID_ARGUMENT, str(error))
+    return Response(200, _HEADERS, json.dumps(result, default=_encode).encode())
+
+
+def _arguments(body: bytes) -> Fields:
+    """Decode a request, whose fields are bytes, or a list of them in `names`.
+
+    Raises TypeError or ValueError.
+    """
+    fields = json.loads(body)
+    if not isinstance(fields, dict):
+        raise TypeError("the request is no JSON object")
+    decode = partial(b64decode, validate=True)
+    return {
+        name: list(map(decode, value)) if name == "names" else decode(value)
+        for name, value in fields.items()
+    }
+
+
+def _encode(value: bytes | datetime) -> str | float:
+    return value.timestamp() * 1000 if isinstance(value, datetime) else b64encode(value).decode()
+
+
+def _search_queues(engine: Engine, prefix: bytes) -> Plan[list[Fields]]:
+    return [_summary(engine, each) for each in (yield from inspection.list_queues(engine, prefix))]
+
+
+def _queues(engine: Engine, names: list[bytes]) -> Plan[list[Fields]]:
+    found = []
+    for name in names:
+        summary = yield from inspection.summarize(Queue(engine, name))
+        found.append(_summary(engine, summary))
+    return found
+
+
+def _search_schedules(engine: Engine, prefix: bytes) -> Plan[list[Fields]]:
+    return [asdict(each) for each in (yield from list_schedules(engine, prefix))]
+
+
+def _schedules(engine: Engine, names: list[bytes]) -> Plan[list[Fields]]:
+    found = []
+    for name in names:
+        # A schedule takes one slash off its name, which may end with another.
+        status = yield from schedule_status(engine, name + b"/")
+        if status:
+            found.append(asdict(status))
+    return found
+
+
+def _show(engine: Engine, name: bytes) -> Plan[Fields]:
+    """Describe a queue with its workers, and its first waiting jobs and dead letters."""
+    queue = Queue(engine, name)
+    details = yield from inspection.describe(queue, SHOWN)
+    letters = yield from dead_letters.read(queue, SHOWN)
+    return {
+        "summary": _summary(engine, details.summary),
+        "workers": [
+            asdict(each) | {"jobs": list(map(_job, each.jobs))} for each in details.workers
+        ],
+        "waiting": list(map(_job, details.waiting)),
+        "failed": list(map(_letter, letters)),
+    }
+
+
+def _retry(engine: Engine, name: bytes, key: bytes) -> Plan[bool]:
+    return dead_letters.retry(Queue(engine, name), key)
+
+
+def _cancel(engine: Engine, name: bytes, key: bytes) -> Plan[bool]:
+    return removal.cancel(Queue(engine, name), key)
+
+
+def _summary(engine: Engine, summary: inspection.Summary) -> Fields:
+    foreign = summary.foreign_key
+    note = foreign and adoption.foreign_note(Queue(engine, summary.name), foreign)
+    return asdict(summary) | {"counts": summary.counts._asdict(), "note": note}
+
+
+def _payload(job: inspection.JobInfo | DeadLetter) -> Fields:
+    value = job.value
+    return {"key": job.key, "name": job.name, "value": value[:PAYLOAD_BYTES], "size": len(value)}
+
+
+def _job(job: inspection.JobInfo) -> Fields:
+    return _payload(job) | {"attempts": job.attempts}
+
+
+def _letter(letter: DeadLetter) -> Fields:
+    report = {name: getattr(letter, name) for name in dead_letters.Report._fields}
+    return _payload(letter) | report
+
+
+_METHODS: Final[dict[str, Callable[..., Plan[Any]]]] = {
+    "search-queues": _search_queues,
+    "queues": _queues,
+    "search-schedules": _search_schedules,
+    "schedules": _schedules,
+    "show": _show,
+    "retry": _retry,
+    "cancel": _cancel,
+}
