@@ -96,6 +96,54 @@ def test_the_modules_of_the_node_have_no_import_cycle() -> None:
     TopologicalSorter(graph).prepare()
 
 
+#: The circles of imports that remain, each named by its first module. In each, a hub owns parts
+#: that call it back; opening one would take a protocol that only repeats the hub.
+CIRCLES = {
+    "pykvctl.terminal.interrupts",
+    "pykvd.client.core.attempts",
+    "pykvd.common.logs",
+    "pykvd.net.transport.connection",
+    "pykvd.raft.candidate",
+    "pykvd.server.workers.link",
+    "pykvd.store.mvcc.backend.backend",
+}
+
+
+@pytest.mark.slow
+def test_no_new_circle_of_imports_appears_even_for_type_checkers() -> None:
+    files = {
+        ".".join(file.relative_to(ROOT.parent).with_suffix("").parts).removesuffix(
+            ".__init__"
+        ): file
+        for package in ("pykvd", "pykvctl")
+        for file in (ROOT.parent / package).rglob("*.py")
+    }
+    graph = {name: imported_modules(file, files.keys()) for name, file in files.items()}
+
+    def reached_from(name: str) -> set[str]:
+        reached, waiting = set(), [name]
+        while waiting:
+            new = graph[waiting.pop()] - reached
+            reached |= new
+            waiting += new
+        return reached
+
+    reach = {name: reached_from(name) for name in graph}
+    circles = [{other for other in reach[name] if name in reach[other]} for name in graph]
+    assert {min(circle) for circle in circles if circle} == CIRCLES
+
+
+def imported_modules(file: Path, known) -> set[str]:
+    found = set()
+    for node in ast.walk(ast.parse(file.read_text())):
+        if isinstance(node, ast.Import):
+            found |= {each.name for each in node.names}
+        elif isinstance(node, ast.ImportFrom):
+            names = [f"{node.module}.{each.name}" for each in node.names]
+            found |= {name if name in known else node.module for name in names}
+    return found & known
+
+
 def test_the_client_core_imports_no_service_modules() -> None:
     named = {name for file in (ROOT / "client/core").glob("*.py") for name in named_modules(file)}
     assert "pykvd.client.core.steps" in named
