@@ -152,7 +152,7 @@ def test_a_forced_survivor_repeats_no_revision_that_it_has_missed(tmp_path):
         cluster.start()
         survivor, *others = cluster
         known = put(survivor)
-        survivor.stop()
+        survivor.kill()  # so that its store gets that write and the skip in one commit
         cluster.leader()
         missed = put(others[0])
         for member in others:

@@ -72,7 +72,12 @@ class Digest:
         self.origin = self.origin or first
         crc = self.newest.crc
         start = 0
-        for boundary in range(first - first % STEP + STEP - 1, last + 1, STEP):
+        # Go from record to record, since a recovery may skip billions of steps between two.
+        while start < len(ids):
+            revision = ids[start] >> MAIN_SHIFT
+            boundary = revision - revision % STEP + STEP - 1
+            if boundary > last:
+                break
             end = bisect_right(ids, ((boundary + 1) << MAIN_SHIFT) - 1, start)
             crc, start = _extend(crc, records[start:end]), end
             self._remember(boundary, crc)

@@ -83,3 +83,17 @@ def test_records_compacted_before_their_commit_still_count_in_the_checksum() -> 
     finally:
         eager.remove()
         lazy.remove()
+
+
+def test_a_commit_across_skipped_revisions_costs_no_step_for_them():
+    revisions = [5, STEP + 5, 3 * 10**12, 3 * 10**12 + 2 * STEP]
+    ids = [revision << MAIN_SHIFT for revision in revisions]
+    records = [b"%d" % revision for revision in revisions]
+    together, apart = Digest(), Digest()
+    together.extend(ids, records)
+    for record_id, record in zip(ids, records, strict=True):
+        apart.extend([record_id], [record])
+        if record_id == ids[1]:
+            assert together.at(2 * STEP - 1) == apart.newest.crc
+    assert together.newest == apart.newest
+    assert len(together.checkpoints) == len(revisions)
