@@ -103,7 +103,7 @@ def test_concurrent_v2_writes_get_consecutive_indexes_and_see_earlier_writes(
     assert events == list(range(before + 1, before + 122))
 
 
-def test_a_restored_snapshot_has_the_v2_keys_and_index(server: Server, tmp_path: Path) -> None:
+def test_a_restored_snapshot_has_the_v2_keys_and_a_higher_index(server: Server, tmp_path: Path) -> None:
     put(server, "saved", "value=1")
     index = ask(server, "GET", "/v2/keys/saved").index
     backup = str(tmp_path / "backup.db")
@@ -116,7 +116,8 @@ def test_a_restored_snapshot_has_the_v2_keys_and_index(server: Server, tmp_path:
     assert run_cli(restore, environ)[2] == 0
     server.start()
     answer = ask(server, "GET", "/v2/keys/saved")
-    assert (answer.fields["node"]["value"], answer.index) == ("1", index)
+    assert answer.fields["node"]["value"] == "1"
+    assert int(answer.index) > int(index) + 10**9
     put(server, "saved", "value=3")
 
 

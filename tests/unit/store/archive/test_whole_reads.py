@@ -441,7 +441,7 @@ async def test_a_stop_reads_on_beside_a_damaged_snapshot_if_the_archive_is_full(
     if not is_base_intact:
         store.damage(base)
     full_and_damaged.skip(24 * HOUR)
-    await eventually(lambda: store.open)
+    await eventually(lambda: store.open and full_and_damaged.archiver._pruner._is_unfinished)
     await stop_during_the_read(full_and_damaged)
     kept = [] if is_base_intact else older[-1:]
     assert store.paths("snapshot") == [*kept, base, newest]
