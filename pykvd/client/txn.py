@@ -19,7 +19,7 @@ from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.misuse import quoted
-from pykvd.client.core.origins import guarded_key, origin_of, resolved, set_origin
+from pykvd.client.core.origins import companion_of, guarded_key, origin_of, resolved, set_origin
 from pykvd.client.core.steps import mapped
 from pykvd.client.inputs import arguments, requests
 from pykvd.client.services import expiring
@@ -256,6 +256,9 @@ class Draft:
             if not isinstance(item, rpc.Compare):
                 raise TypeError(f"when: expected a condition, got {type(item).__name__}")
         self.request.compare.extend(conditions)
+        self.request.compare.extend(
+            each for each in map(companion_of, conditions) if each is not None
+        )
         return self
 
     def then(self, *operations: Operation | ItemPut) -> Self:

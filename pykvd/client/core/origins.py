@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 _FIELD: Final = 19_000
 _TAG: Final = b"\xc2\xa3\x09"
 """The number `_FIELD` with the type bytes, as protobuf encodes them."""
+_GUARD_FIELDS: Final = 2
+"""A guard has its namespace and its key in such fields; a companion may follow."""
 
 
 def set_origin(part: Message, prefix: bytes) -> None:
@@ -49,9 +51,27 @@ def set_guard(condition: Compare, prefix: bytes) -> None:
 def guarded_key(condition: Compare) -> bytes:
     """Return a condition's key with its namespace, if `set_guard` tagged that key; else empty."""
     fields = UnknownFieldSet(condition)
-    if len(fields) == 2 and fields[0].field_number == _FIELD and fields[1].data == condition.key:
+    if (
+        len(fields) >= _GUARD_FIELDS
+        and fields[0].field_number == _FIELD
+        and fields[1].data == condition.key
+    ):
         return bytes(fields[0].data) + condition.key
     return b""
+
+
+def set_companion(guard: Compare, companion: Compare) -> None:
+    """Attach a second condition to a guard, for a `held()` that depends on two keys."""
+    guard.MergeFromString(
+        _TAG + Compare(value=companion.SerializeToString()).SerializeToString()[1:]
+    )
+
+
+def companion_of(condition: Compare) -> Compare | None:
+    """The condition that `set_companion` has attached, if any."""
+    fields = UnknownFieldSet(condition)
+    has_one = len(fields) > _GUARD_FIELDS and fields[_GUARD_FIELDS].field_number == _FIELD
+    return Compare.FromString(fields[_GUARD_FIELDS].data) if has_one else None
 
 
 def resolved(request: TxnRequest) -> TxnRequest:

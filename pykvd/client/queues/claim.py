@@ -14,7 +14,7 @@ from pykvd.client.queues.registration import Registration
 from pykvd.client.queues.search import Search
 from pykvd.client.recipes.session import L
 from pykvd.client.services.cancellation import GRACE, undo
-from pykvd.client.txn import delete, get
+from pykvd.client.txn import delete, get, never
 
 if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
@@ -55,8 +55,9 @@ class Claim(Generic[L]):
 
     def held(self) -> Condition:
         """A condition that holds while this claim has the job."""
-        is_held = self.has_job and self._worker and self._worker.is_kept
-        return self._session.guard(endings.held(self._marker if is_held else None, self._queue))
+        if self._worker:
+            return self._worker.held(self._marker)
+        return self._session.guard(never(self._queue.keys.base))
 
     def begin(self, deadline: float | None, *, blocking: bool) -> Plan[bytes]:
         """Claim the first free job, or wait for one; raises QueueEmpty."""

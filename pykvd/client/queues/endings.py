@@ -16,7 +16,7 @@ from pykvd.client.queues import dead_letters, layout, removal
 from pykvd.client.queues.layout import Marker, Record
 from pykvd.client.queues.queue import Queue, delay_seconds
 from pykvd.client.runtime.log import jobs_logger
-from pykvd.client.txn import Draft, delete, get, mod_revision, never, put, version
+from pykvd.client.txn import Draft, delete, get, mod_revision, put, version
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -121,11 +121,6 @@ class RetryPolicy:
             return Requeue(marker, counted), error
 
 
-def held(marker: Marker | None, queue: Queue) -> Condition:
-    """A condition that holds until a run ends; never without a marker."""
-    return mod_revision(marker.key) == marker.revision if marker else never(queue.keys.base)
-
-
 def save_progress(queue: Queue, marker: Marker, is_alive: Condition, data: bytes) -> Plan[bool]:
     """Replace a running job's payload; False if the run has ended, or its name was put again."""
     key = queue.keys.job + marker.job_id
@@ -216,7 +211,7 @@ def _after_refusal(queue: Queue, ending: Ending, deadline: float | None) -> Plan
             break
         record = Record(name=name, old_key=marker.record.old_key)
         due = layout.time_in(delay[0].value) if delay else 0
-        draft = Draft().when(held(marker, queue))
+        draft = Draft().when(mod_revision(marker.key) == marker.revision)
         draft.when(mod_revision(queue.keys.name + name) == (named[0].mod_revision if named else 0))
         pairs = queue.keys.waiting(marker.job_id, record, due)
         draft.then(delete(marker.key), *(put(*pair) for pair in pairs))

@@ -19,6 +19,7 @@ from pykvd.client.queues.queue import Queue, delay_seconds
 from pykvd.client.recipes.keys import new_keys
 from pykvd.client.services import batches
 from pykvd.client.txn import (
+    Condition,
     Draft,
     ItemPut,
     Operation,
@@ -29,7 +30,6 @@ from pykvd.client.txn import (
     value,
     version,
 )
-from pykvd.client.values import RangeResult
 from pykvd.common import clocks
 
 if TYPE_CHECKING:
@@ -86,12 +86,13 @@ class Producer:
     def _put(self, data: bytes, deadline: float) -> Plan[bytes]:
         due = yield from self._queue.due_after(self._delay, deadline)
         (job_id,) = new_keys(self._priority, 1)
-        # The write itself looks for later IDs, which are rare. That saves a read before each put.
-        later = self._later_than(job_id)
-        draft = self._adding(job_id, data, NEW, due).when(version(*later) == 0)
-        done = yield from self._queue.commit(draft.otherwise(_last_of(later)), deadline)
-        if not done:
-            (job_id,) = self._ids_after(done.responses[0], 1)
+        # The write itself checks that no ID is later, which saves most puts a read.
+        draft = self._adding(job_id, data, NEW, due)
+        start, end = self._later_than(job_id)
+        draft.request.compare.add(key=start, range_end=end, target=Condition.VERSION, version=0)
+        timeout = self._engine.left(deadline)
+        if not (yield from self._engine.call(methods.TXN, draft.request, timeout)).succeeded:
+            (job_id,) = yield from self._next_ids(1, deadline)
             yield from self._queue.commit(self._adding(job_id, data, NEW, due), deadline)
         return self._keys.job + job_id
 
@@ -178,18 +179,15 @@ class Producer:
         return keys
 
     def _next_ids(self, many: int, deadline: float | None) -> Plan[list[bytes]]:
-        (first,) = new_keys(self._priority, 1)
-        (last,) = yield from self._queue.read(_last_of(self._later_than(first)), deadline=deadline)
-        return self._ids_after(last, many)
+        later = self._later_than(*new_keys(self._priority, 1))
+        reading = get(*later, descending=True, limit=1, keys_only=True)
+        (last,) = yield from self._queue.read(reading, deadline=deadline)
+        start = len(self._keys.job + self._priority)
+        return new_keys(self._priority, many, layout.time_in(last[0].key[start:]) if last else 0)
 
     def _later_than(self, job_id: bytes) -> tuple[bytes, bytes]:
         """The range of the jobs from this ID on that have its priority."""
         return self._keys.job + job_id, self._keys.job + self._priority + b":"  # ":" follows "9"
-
-    def _ids_after(self, last: object, many: int) -> list[bytes]:
-        assert isinstance(last, RangeResult)
-        start = len(self._keys.job + self._priority)
-        return new_keys(self._priority, many, layout.time_in(last[0].key[start:]) if last else 0)
 
     def _pairs(
         self, job_id: bytes, data: bytes, record: Record, due: int
@@ -220,7 +218,3 @@ def holder_of(
             return found[0].value, is_free
         is_free.when(version(job_key) == 0)
     return None, is_free
-
-
-def _last_of(span: tuple[bytes, bytes]) -> Operation:
-    return get(*span, descending=True, limit=1, keys_only=True)

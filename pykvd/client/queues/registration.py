@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING, Final, Generic
 from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.identity import Extension
+from pykvd.client.core.origins import set_companion
 from pykvd.client.queues import endings, layout
 from pykvd.client.recipes.keys import new_keys
 from pykvd.client.recipes.session import L, is_kept
 from pykvd.client.services import expiring, leases
 from pykvd.client.services.cancellation import bounded, was_refused
-from pykvd.client.txn import Draft, delete, lease_of, put, version
+from pykvd.client.txn import Draft, delete, lease_of, mod_revision, never, put, version
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.identity import WriteIdentity
     from pykvd.client.core.steps import Plan
+    from pykvd.client.queues.layout import Marker
     from pykvd.client.queues.queue import Queue
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Condition
@@ -65,6 +67,14 @@ class Registration(Generic[L]):
     def is_alive(self) -> Condition:
         """A condition that holds while the worker's key has its lease."""
         return lease_of(self.key) == self._lease_id
+
+    def held(self, marker: Marker | None) -> Condition:
+        """A guard that holds while the worker lives and has this marker; never without one."""
+        if marker is None or not self.is_kept:
+            return self.session.guard(never(self.key))
+        guard = self.session.guard(mod_revision(marker.key) == marker.revision)
+        set_companion(guard, self.session.guard(self.is_alive()))
+        return guard
 
     def write(
         self, request: rpc.TxnRequest, take: Take | None, deadline: float | None

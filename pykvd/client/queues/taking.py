@@ -18,6 +18,7 @@ from pykvd.client.services.batches import MAX_OPS
 from pykvd.client.services.cancellation import bounded
 from pykvd.client.txn import Draft, delete, get, mod_revision, nested, put, txn_result
 from pykvd.client.values import RangeResult
+from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import Take
 
 if TYPE_CHECKING:
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
     from pykvd.client.queues.registration import Registration
     from pykvd.client.txn import Operation
     from pykvd.client.values import DeleteResult, TxnResult
-    from pykvd.pb import rpc_pb2 as rpc
 
 TAKE_MAX: Final = 256
 """The most jobs that one take finishes, and the most that it takes."""
@@ -91,8 +91,13 @@ class Taker:
         deadline: float | None,
     ) -> Plan[list[Taken]]:
         keys = self._keys
-        moves = (get(keys.job), put(worker.run, b"")) if worker else (delete(keys.job),)
-        request = Draft().then(delete(keys.ready), *moves).request
+        request = rpc.TxnRequest()
+        request.success.add().request_delete_range.key = keys.ready
+        if worker:
+            request.success.add().request_range.key = keys.job
+            request.success.add().request_put.key = worker.run
+        else:
+            request.success.add().request_delete_range.key = keys.job
         take = Take(count=min(count, TAKE_MAX), finished=finished[:TAKE_MAX], before=before)
         response = yield from self.write(worker, request, take, deadline)
         del finished[:TAKE_MAX]

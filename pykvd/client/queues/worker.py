@@ -80,8 +80,7 @@ class Run(Generic[L]):
 
     def held(self) -> Condition:
         """A condition that holds while this attempt has the job."""
-        marker = self.marker if self.worker.is_kept and not self.is_over else None
-        return self.worker.session.guard(endings.held(marker, self._queue))
+        return self.worker.held(None if self.is_over else self.marker)
 
     def progress(self, data: bytes) -> Plan[bool]:
         """Replace the job's payload; False if this attempt is over, or the name was put again."""

@@ -571,7 +571,9 @@ def test_a_worker_that_loses_its_lease_joins_again_and_a_success_still_removes_i
             seen.append(job.value)
             if job.value == b"first":
                 guard = job.held()
+                assert await client.namespace("other/").txn().when(guard).commit()
                 await client.delete("q#/worker/", prefix=True)
+                assert not await client.namespace("other/").txn().when(guard).commit()
                 await asyncio.sleep(1)
                 if rival != "none":
                     await (claim := queue.claim(on_lost="ignore")).__aenter__()

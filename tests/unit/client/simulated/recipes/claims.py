@@ -174,11 +174,11 @@ class _Job:
                 self.item.is_done = True
 
     async def _check_guard(self):
-        """The guard fails before anyone else has the job, and not while this worker has it."""
+        """The guard holds while this worker has the job, unless it has stopped renewing."""
         actor = self._actor
         done = await actor.do(actor.client.txn().when(self._claim.held()).commit)
         if done:
-            require(self._has_marker(done.revision), f"held() of {actor.name} is wrong")
+            require(not self._is_lost(done.revision), f"held() of {actor.name} is wrong")
         else:
             is_lost = self._is_lost(done.revision) or self._run.troubled(actor)
             require(is_lost, f"held() of {actor.name} is wrong")
