@@ -15,9 +15,9 @@ from pykvd.common.status import HOLDER_IN_QUEUE, NOT_A_NUMBER, OVERFLOW, Code
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from datetime import timedelta
 
     from pykvd.client.values import DeadLetter, Deletion
-    from pykvd.common.clocks import Duration
 
 
 class EtcdError(Exception):
@@ -232,7 +232,7 @@ class Retry(Exception):
     Without `after`, the `retry_delay` applies. After the last attempt the job is a dead letter.
     """
 
-    def __init__(self, after: Duration | None = None) -> None:
+    def __init__(self, after: float | timedelta | None = None) -> None:
         super().__init__(*(() if after is None else (after,)))
         self.after = after
         """The delay before the next attempt."""
