@@ -17,7 +17,6 @@ import redis
 import pykvd
 from benchmarks.report import Readings
 from benchmarks.slowness import slow_disk
-from pykvd.client import put
 from pykvd.common.sockets.dialling import accepts_connections
 
 SECONDS = 0.5
@@ -88,7 +87,7 @@ class _Pykvd:
             pass
 
     def fill(self, key: str, numbers: range) -> None:
-        self.db.txn().then(*(put(f"{key}/{10**18 + each}", VALUE) for each in numbers)).commit()
+        self.db.queue(key).put_many([VALUE] * len(numbers))
 
     def job(self, key: str) -> None:
         self.db.queue(key).put(VALUE)

@@ -51,20 +51,16 @@ def set_guard(condition: Compare, prefix: bytes) -> None:
 def guarded_key(condition: Compare) -> bytes:
     """Return a condition's key with its namespace, if `set_guard` tagged that key; else empty."""
     fields = UnknownFieldSet(condition)
-    if (
-        len(fields) >= _GUARD_FIELDS
-        and fields[0].field_number == _FIELD
-        and fields[1].data == condition.key
-    ):
+    is_tagged = len(fields) >= _GUARD_FIELDS and fields[0].field_number == _FIELD
+    if is_tagged and fields[1].data == condition.key:
         return bytes(fields[0].data) + condition.key
     return b""
 
 
 def set_companion(guard: Compare, companion: Compare) -> None:
     """Attach a second condition to a guard, for a `held()` that depends on two keys."""
-    guard.MergeFromString(
-        _TAG + Compare(value=companion.SerializeToString()).SerializeToString()[1:]
-    )
+    # Bypass the cache, since each companion is used once.
+    guard.MergeFromString(_encoded.__wrapped__(companion.SerializeToString()))
 
 
 def companion_of(condition: Compare) -> Compare | None:

@@ -291,7 +291,9 @@ class Worker(Generic[L]):
                 self._is_lost |= isinstance(error, errors.LeaseLost | errors.LeaseNotFound)
                 self._is_in_doubt = True
                 jobs_logger().warning("%s is waiting for the store: %s", self._what, str(error))
-                if not (self._goes_on() or self._running):
+                # A stopped worker outlasts no outage, but tries once more after a lost lease.
+                is_hopeless = failures or isinstance(error, errors.Unavailable)
+                if is_hopeless and not (self._goes_on() or self._running):
                     return
                 failures += 1
                 yield from self._back_off(_backoff(failures))
@@ -319,9 +321,8 @@ class Worker(Generic[L]):
             yield from self._store_endings()
         while self._events:
             search.note([self._events.popleft()])
-        if self._free_slots() and search.is_outdated(
-            is_busy=bool(self._finished or search.expects_job)
-        ):
+        is_busy = bool(self._finished) or search.expects_job
+        if self._free_slots() and search.is_outdated(is_busy=is_busy):
             yield from search.survey(None, is_first=not self._has_started)
             self._has_started = True
         try:

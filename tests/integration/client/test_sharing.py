@@ -387,15 +387,15 @@ def test_a_lock_pushed_onto_an_exit_stack_is_released_without_affecting_another_
 def test_shared_queue_claim_deletes_each_threads_own_item_even_with_a_wrapped_exit_method(
     client, name, monkeypatch
 ):
-    claim, ends = client.queue(name).claim(timeout=20), []
-    for item in ("first", "second"):
-        client.queue(name).put(item)
+    queue = client.queue(f"{name}jobs")
+    claim, ends = queue.claim(timeout=20), []
+    queue.put_many(["first", "second"])
     monkeypatch.setattr(type(claim), "__exit__", vars(type(claim))["__exit__"])  # to restore it
     original = type(claim).__exit__
     type(claim).__exit__ = lambda *arguments: ends.append(original(*arguments))  # as a tracer does
     with claim:
         in_a_thread(list, by_statement(claim))
-        assert [kv.value for kv in client.range(name, prefix=True)] == [b"first"]
+        assert [kv.value for kv in client.range(f"{name}jobs#/job/", prefix=True)] == [b"first"]
     assert (len(ends), client.count(name, prefix=True)) == (2, 0)
 
 

@@ -631,3 +631,16 @@ def test_a_worker_logs_its_start_and_warns_of_a_quota_that_misses_its_keys(caplo
         await client.quotas.set("q/", max_keys=10)
         await client.queue("q").work(print, burst=True)
         assert "the quota on 'q/' does not limit" in caplog.messages[-1]
+
+
+def test_a_stopped_worker_that_has_lost_its_lease_still_removes_its_finished_job(world):
+    @running(world)
+    async def _(client):
+        async def handler(_):
+            stop.set()
+            await client.delete("q#/worker/", prefix=True)
+
+        stop = asyncio.Event()
+        await client.queue("q").put("a")
+        await client.queue("q").work(handler, stop=stop)
+        assert not world.store.keys(b"")
