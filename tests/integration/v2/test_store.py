@@ -103,7 +103,9 @@ def test_concurrent_v2_writes_get_consecutive_indexes_and_see_earlier_writes(
     assert events == list(range(before + 1, before + 122))
 
 
-def test_a_restored_snapshot_has_the_v2_keys_and_a_higher_index(server: Server, tmp_path: Path) -> None:
+def test_a_restored_snapshot_has_the_v2_keys_and_a_higher_index(
+    server: Server, tmp_path: Path
+) -> None:
     put(server, "saved", "value=1")
     index = ask(server, "GET", "/v2/keys/saved").index
     backup = str(tmp_path / "backup.db")
