@@ -6,7 +6,7 @@ import pytest
 
 from pykvd import Client
 from tests.harness import PYKVD, running
-from tests.integration.console.browser import console, log_in, press, reload
+from tests.integration.console.browser import TIMEOUT_MS, console, log_in, press, reload
 from tests.integration.console.editing import review_edit, save
 from tests.integration.console.local_console import local_console
 
@@ -49,7 +49,7 @@ def remains(page, private="secret"):
 
 def login_dialog(page):
     dialog = page.get_by_role("dialog", name="Log in")
-    dialog.wait_for()
+    dialog.wait_for(timeout=2 * TIMEOUT_MS)  # a token may have to expire first
     return dialog
 
 
@@ -143,7 +143,7 @@ def test_log_out_goes_when_auth_is_turned_off(tab, root):
 
 def test_after_an_expired_token_the_same_user_goes_on_and_another_gets_nothing(browser, tmp_path):
     (tmp_path / "key").write_text("s" * 64)
-    tokens = f"--auth-token=jwt,priv-key={tmp_path / 'key'},sign-method=HS256,ttl=10s"
+    tokens = f"--auth-token=jwt,priv-key={tmp_path / 'key'},sign-method=HS256,ttl=20s"
     with (
         running(PYKVD, ["--bcrypt-cost=4", tokens]) as server,
         Client(server.endpoint, user="root", password="pw") as root,
