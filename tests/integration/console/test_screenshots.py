@@ -19,6 +19,7 @@ import pytest
 from pykvd import Client
 from tests.integration.cluster.cluster import clustered
 from tests.integration.console.browser import console
+from tests.integration.doctor.visits import troubles
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -85,6 +86,14 @@ def working(client: Client) -> Iterator[None]:
             stop.set()
 
 
+def without_load(route) -> None:
+    """Pass the verdict on, without what it finds about a busy test machine."""
+    verdict = route.fetch().json()
+    found = troubles(verdict)
+    status = found[0]["severity"] if found else "ok"
+    route.fulfill(json=verdict | {"findings": found, "status": status})
+
+
 def set_length(queue, waiting: int) -> None:
     while queue.counts().waiting > waiting:
         queue.get()
@@ -108,6 +117,7 @@ def test_the_manuals_screenshots_can_be_taken_from_a_live_cluster(
         with Client(leader.endpoint) as client:
             fill(client)
             with console(browser, leader.url, viewport=SIZE) as tab:
+                tab.page.route("**/doctor", without_load)
                 page = tab.open("#/keys//shop/config/")
                 shoot(page, "keys", ".listing time", ".tree :text('log-level')", "#verdict.ok")
                 page = tab.open("#/key//shop/config/limits?tab=history")
@@ -120,8 +130,10 @@ def test_the_manuals_screenshots_can_be_taken_from_a_live_cluster(
                         set_length(client.queue("mail"), waiting)
                         page.get_by_role("img", name=f"now waiting {waiting}").wait_for()
                     shoot(page, "queues", ".schedules .failure", "#verdict.ok")
+                page.unroute_all(behavior="wait")
             size = SIZE | {"height": 1010}
             with console(browser, leader.url, viewport=size, color_scheme="dark") as tab:
+                tab.page.route("**/doctor", without_load)
                 page = tab.open("#/cluster")
                 next(member for member in cluster if member is not leader).kill()
                 for number in range(60_000):  # until there are metrics of half a minute to show
@@ -129,3 +141,4 @@ def test_the_manuals_screenshots_can_be_taken_from_a_live_cluster(
                     if number % 100 == 0 and page.locator(".plot path").count():
                         break
                 shoot(page, "cluster", ".card.down", "#verdict summary:has-text('is down')")
+                page.unroute_all(behavior="wait")
