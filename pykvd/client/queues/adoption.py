@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
-    from pykvd.client.txn import Operation
+    from pykvd.client.txn import Condition, Operation
     from pykvd.pb import rpc_pb2 as rpc
 
     Write = Callable[[rpc.TxnRequest], Plan[rpc.TxnResponse]]
@@ -547,19 +547,15 @@ def _read_adoptions(queue: Queue, keys: list[bytes]) -> Plan[list[_Adoption]]:
     adoptions = []
     for key, item in zip(keys, items, strict=True):
         pair, named, *helpers = (next(found) for _ in prefixes)
-        hiding, counters = helpers[: len(claims)], helpers[len(claims) :]
+        hiding = helpers[: len(claims)]
+        counters = helpers[len(claims) :]
         pair = pair and pair._replace(key=key)
         if not (pair and _is_adoptable(queue, pair)):
             continue
         if _state(pair, [each for each in hiding if each]) != "waiting":
             continue
         removal = Draft().when(mod_revision(key) == pair.mod_revision).then(delete(key))
-        compared = zip(prefixes[2:], helpers, strict=True)
-        for prefix, helper in compared:
-            condition = mod_revision(prefix + item) == (helper.mod_revision if helper else 0)
-            if own:
-                set_guard(condition, b"")  # keeps the namespace off the whole key
-            removal.when(condition)
+        removal.when(*_unchanged(queue, [each + item for each in prefixes[2:]], helpers))
         if any(helpers) or pair.version > 1:
             for prefix in _within(queue, namespaces, CLAIMS):
                 removal.then(*(delete(prefix + each + item) for each in (b"", *_COUNTERS)))
@@ -570,6 +566,15 @@ def _read_adoptions(queue: Queue, keys: list[bytes]) -> Plan[list[_Adoption]]:
             record = record._replace(name=item, since=clocks.time_ns())
         adoptions.append(_Adoption(pair, job_id, record, removal, bool(named and record.name)))
     return adoptions
+
+
+def _unchanged(queue: Queue, keys: list[bytes], found: list[KeyValue | None]) -> list[Condition]:
+    """The conditions that whole keys, also outside the namespace, are as they were read."""
+    pairs = zip(keys, found, strict=True)
+    conditions = [mod_revision(key) == (pair.mod_revision if pair else 0) for key, pair in pairs]
+    for condition in conditions if prefix_of(queue.engine) else ():
+        set_guard(condition, b"")  # keeps the namespace off the key
+    return conditions
 
 
 def _attempts(
@@ -616,11 +621,7 @@ def cancel(queue: Queue, key: bytes) -> Plan[bool]:
     claims = [_helpers(queue, each, CLAIMS) + item for each in namespaces]
     hiding = yield from batches.read(outside_namespace(queue.engine), claims, 0, None)
     draft = Draft().when(mod_revision(pair.key) == pair.mod_revision).then(delete(pair.key))
-    for claim_key, claim in zip(claims, hiding, strict=True):
-        condition = mod_revision(claim_key) == (claim.mod_revision if claim else 0)
-        if prefix_of(queue.engine):
-            set_guard(condition, b"")
-        draft.when(condition)
+    draft.when(*_unchanged(queue, claims, hiding))
     draft.then(*(delete(each + item) for each in _helper_prefixes(queue, namespaces)))
     if not (yield from queue.commit(draft)):
         return (yield from cancel(queue, key))

@@ -163,7 +163,7 @@ class Claim(Generic[L]):
             # As a rule, one write ends both the job and the worker.
             draft = yield from endings.transaction(queue, ending, None)
             draft.when(worker.is_alive()).then(delete(worker.key)).otherwise(get(worker.key))
-            done = yield from queue.move(draft, in_doubt=partial(doubts.append, True))
+            done = yield from queue.commit_move(draft, in_doubt=partial(doubts.append, True))
             if done:
                 return (yield from worker.note_left())
             self.was_lost |= not (done.responses[0] or doubts)

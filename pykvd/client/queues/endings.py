@@ -151,7 +151,7 @@ def store(
     drafts = []
     for each in simple:
         drafts.append((yield from transaction(queue, each, deadline)))  # noqa: PERF401 - a plan
-    moved = iter((yield from queue.move_each(drafts, deadline)))
+    moved = iter((yield from queue.commit_moves(drafts, deadline)))
     outcomes = []
     for ending in endings:
         if isinstance(ending, Failure):
@@ -188,7 +188,7 @@ def _fail(queue: Queue, ending: Failure, deadline: float | None) -> Plan[bool | 
         if job:
             letter = dead_letters.encode(report, marker.record, job[0].value)
             draft.then(put(queue.keys.failed + marker.job_id, letter))
-        (outcome,) = yield from queue.move_each([draft], deadline)
+        (outcome,) = yield from queue.commit_moves([draft], deadline)
         if isinstance(outcome, bool):
             if outcome and job:
                 jobs_logger().warning("the job %s is now a dead letter", key)
@@ -197,7 +197,7 @@ def _fail(queue: Queue, ending: Failure, deadline: float | None) -> Plan[bool | 
     jobs_logger().warning("the dead letter of %s does not fit: %s", key, str(outcome))
     counted = marker.record._replace(attempts=marker.record.attempts + 1)
     postponing = yield from transaction(queue, Requeue(marker, counted, POSTPONEMENT), deadline)
-    return (yield from queue.move_each([postponing], deadline))[0]
+    return (yield from queue.commit_moves([postponing], deadline))[0]
 
 
 def _after_refusal(queue: Queue, ending: Ending, deadline: float | None) -> Plan[bool | Exception]:
@@ -215,7 +215,7 @@ def _after_refusal(queue: Queue, ending: Ending, deadline: float | None) -> Plan
         draft.when(mod_revision(queue.keys.name + name) == (named[0].mod_revision if named else 0))
         pairs = queue.keys.waiting(marker.job_id, record, due)
         draft.then(delete(marker.key), *(put(*pair) for pair in pairs))
-        (outcome,) = yield from queue.move_each([draft], deadline)
+        (outcome,) = yield from queue.commit_moves([draft], deadline)
         if outcome is not False:
             return outcome
     if isinstance(ending, Success):

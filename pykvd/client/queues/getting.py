@@ -36,7 +36,7 @@ def _remove(queue: Queue, search: Search, deadline: float | None) -> Plan[bytes 
         job = removed[0]
         if freeing := removal.freeing_name(queue, job.marker):
             with contextlib.suppress(errors.EtcdError):  # a name without a job is free too
-                yield from queue.move(Draft().then(*freeing), deadline)
+                yield from queue.commit_move(Draft().then(*freeing), deadline)
         return job.payload
 
     # Always set a deadline: with one, the blocking client makes the write in another thread, where
@@ -73,7 +73,7 @@ def _restore(queue: Queue, job: Taken) -> Plan[None]:
         draft.then(put(keys.name + name, marker.job_id))
         draft = Draft().when(value(keys.name + name) != marker.job_id).otherwise(nested(draft))
     try:
-        yield from queue.move(draft, is_repeatable=False)
+        yield from queue.commit_move(draft, is_repeatable=False)
     except (errors.EtcdError, ValueError) as error:
         key = quoted(queue.key_of(marker))
         logger().warning("%s may be lost, as putting it back failed: %s", key, str(error))

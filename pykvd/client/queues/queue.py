@@ -144,7 +144,7 @@ class Queue:
         response = yield from self.engine.call(methods.TXN, draft.request, timeout)
         return txn_result(draft.request, response)
 
-    def move(
+    def commit_move(
         self,
         draft: Draft,
         deadline: float | None = None,
@@ -172,7 +172,7 @@ class Queue:
         )
         return txn_result(request, response)
 
-    def move_each(
+    def commit_moves(
         self, drafts: Sequence[Draft], deadline: float | None = None
     ) -> Plan[list[bool | Exception]]:
         """Commit independent moves in few writes; return whether each one's conditions held.
@@ -184,8 +184,8 @@ class Queue:
         if len(drafts) <= MOVES_AT_ONCE:
             try:
                 if len(drafts) == 1:
-                    return [(yield from self.move(drafts[0], deadline)).succeeded]
-                done = yield from self.move(Draft().then(*map(nested, drafts)), deadline)
+                    return [(yield from self.commit_move(drafts[0], deadline)).succeeded]
+                done = yield from self.commit_move(Draft().then(*map(nested, drafts)), deadline)
                 return [bool(each) for each in done.responses]
             except (errors.EtcdError, ValueError) as error:
                 if not does_not_fit(error):
@@ -193,8 +193,8 @@ class Queue:
                 if len(drafts) == 1:
                     return [error]
         half = len(drafts) // 2
-        first = yield from self.move_each(drafts[:half], deadline)
-        return first + (yield from self.move_each(drafts[half:], deadline))
+        first = yield from self.commit_moves(drafts[:half], deadline)
+        return first + (yield from self.commit_moves(drafts[half:], deadline))
 
 
 def does_not_fit(error: Exception) -> bool:

@@ -73,7 +73,7 @@ def remove_finished(
         try:
             draft = Draft().when(*also.request.compare)
             found.removal.then(*also.request.success)
-            done = yield from queue.move(draft.then(nested(found.removal)), deadline)
+            done = yield from queue.commit_move(draft.then(nested(found.removal)), deadline)
         except (errors.EtcdError, ValueError) as error:
             if not does_not_fit(error):
                 raise

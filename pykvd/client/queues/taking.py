@@ -210,7 +210,7 @@ class Taker:
         ]
         pairs = list(zip(running, cast("list[RangeResult]", moved.responses[2::3]), strict=True))
         if empty := [delete(marker.key) for marker, job in pairs if not job]:
-            yield from self._queue.move(Draft().when(worker.is_alive()).then(*empty))
+            yield from self._queue.commit_move(Draft().when(worker.is_alive()).then(*empty))
         return [Taken(marker, job[0].value) for marker, job in pairs if job]
 
     def _give_way(self, deadline: float | None) -> Plan[None]:

@@ -75,7 +75,7 @@ def survey(queue: Queue, deadline: float | None, *others: Operation) -> Plan[Sur
 
 
 def free_due(queue: Queue, seen: Survey, deadline: float | None) -> Plan[list[bool | Exception]]:
-    """Make the due jobs ready; return the outcomes as `Queue.move_each` does."""
+    """Make the due jobs ready; return the outcomes as `Queue.commit_moves` does."""
     keys = queue.keys
     drafts = []
     for marker in map(keys.marker, seen.due):
@@ -83,7 +83,7 @@ def free_due(queue: Queue, seen: Survey, deadline: float | None) -> Plan[list[bo
         draft = Draft().when(mod_revision(marker.key) == marker.revision)
         draft.then(delete(marker.key), delete(keys.delay + marker.job_id))
         drafts.append(draft.then(put(keys.ready + marker.job_id, record.encode())))
-    return queue.move_each(drafts, deadline)
+    return queue.commit_moves(drafts, deadline)
 
 
 def abandoned(
@@ -131,7 +131,7 @@ def free_abandoned(
     # A worker's key without a lease comes from a tool such as `import`, and would stay for ever.
     copies = [each.key for each in seen.workers if not each.lease]
     dropping = [Draft().when(lease_of(key) == 0).then(delete(key)) for key in copies]
-    yield from queue.move_each(dropping, deadline)
+    yield from queue.commit_moves(dropping, deadline)
     return (yield from endings.store(queue, requeued, deadline))
 
 
@@ -157,5 +157,5 @@ def mark_unmarked(queue: Queue) -> Plan[list[bool | Exception]]:
             # Touching the job fails the same move of any other worker, wherever the marker is then.
             touch = put(job.key, b"", ignore_value=True, ignore_lease=True)
             drafts.append(draft.then(touch, *(put(*pair) for pair in pairs)))
-        return (yield from queue.move_each(drafts))
+        return (yield from queue.commit_moves(drafts))
     return []

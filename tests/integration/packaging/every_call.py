@@ -20,6 +20,8 @@ from pykvd.client import TLS, errors, put, version
 KIND, URL = sys.argv[1:]
 #: Classes whose methods a program does not call.
 INTERNAL = {
+    "_Bell",
+    "_Slots",
     "Acquisition",
     "AwaitableContext",
     "AwaitableWatch",
