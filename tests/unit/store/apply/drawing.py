@@ -24,6 +24,11 @@ CLAIM = {
     "compare": [{"key": b"c/", "target": rpc.Compare.CREATE, "create_revision": 0}],
     "success": [range_op(b"q/"), put_op(b"c/")],
 }
+#: Their markers are below `c/`, and their jobs below `q/`.
+TAKES = (
+    [delete_op(b"c/"), range_op(b"q/"), put_op(b"r/", b"")],
+    [delete_op(b"c/"), delete_op(b"q/")],
+)
 WRITES = (Command.PUT, Command.DELETE_RANGE, Command.TXN, Command.LEASE_GRANT, Command.LEASE_REVOKE)
 OFTEN = (*WRITES, Command.PUT, Command.LEASE_CHECKPOINT)
 #: The other commands of auth are refused until these have run.
@@ -122,6 +127,10 @@ class Drawer:
                     request.compare.add(key=finished, result=rpc.Compare.GREATER, version=0)
                     request.success.append(delete_op(finished))
                     write.deletions = 1
+            elif command is Command.TXN and self.rng.random() < 0.5:
+                request = rpc.TxnRequest(success=self.one(*TAKES))
+                write.take.count = self.one(1, 3)
+                write.take.finished.append(self.one(b"1", b"2"))
             write.refuse_holders = bool(write.pick)  # members clear it, and applying ignores it
             write.spare_room = command is Command.TXN and self.one(True, False)
             free = [each for each in LEASES if each not in self.applier.lessor.leases]
