@@ -38,7 +38,8 @@ class Claim(Generic[L]):
         self._policy = policy
         self._worker: Registration[L] | None = None
         self._marker: Marker | None = None
-        self.key = b""
+        """The job's marker, until its release begins."""
+        self._marker_key = self.key = b""
         self.name: bytes | None = None
         self.attempt = 0
         self.acquired = False
@@ -71,6 +72,7 @@ class Claim(Generic[L]):
             yield from self._give_up(failure, deadline)
             raise
         self._marker = marker = job.marker
+        self._marker_key = marker.key
         self.key = self._queue.key_of(marker)
         self.name = marker.record.name
         self.attempt = self._policy.attempt_of(marker.record)
@@ -150,7 +152,6 @@ class Claim(Generic[L]):
         except GeneratorExit:
             raise
         except BaseException as failure:
-            self._marker = ending.marker
             yield from self._give_up(failure, None)
             raise
         if not isinstance(ending, endings.Success):
@@ -184,7 +185,7 @@ class Claim(Generic[L]):
         """Leave at once if servers respond, else in the background."""
         engine = self._queue.engine
         worker, self._worker = self._worker, None
-        running = [self._marker.key] if self._marker and self.has_begun else []
+        running = [self._marker_key] if self.has_begun else []
         self._marker = None
         if worker and worker.may_exist and not worker.session.inherited:
             self._queue.hints.upkeep_at = -math.inf

@@ -245,3 +245,18 @@ def test_a_cancelled_get_requeues_its_item_even_if_the_quota_filled_meanwhile(jo
         await asyncio.sleep(20)
         assert getting.cancelled()
         assert (len(world.store.keys(b"q#/job/")), len(world.store.keys(b"other"))) == (count, 1)
+
+
+def test_a_failed_block_uses_its_attempt_although_its_end_is_cancelled_on_the_way(world):
+    async def fail(queue):
+        async with queue.claim(attempts=3):
+            fates = iter(["silent"])
+            world.network.fate, world.network.lateness = lambda: next(fates, ""), lambda: 8
+            world.loop.call_later(0.1, asyncio.current_task().cancel)
+            raise ZeroDivisionError
+
+    @running(world)
+    async def _(client):
+        await client.queue("q").put("a")
+        await asyncio.wait([asyncio.ensure_future(fail(client.queue("q")))])
+        assert await work(client.queue("q"), attempts=3) == (b"a", 2)
