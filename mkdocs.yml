@@ -44,92 +44,96 @@ markdown_extensions:
   - pymdownx.superfences
 
 nav:
-  - Home: index.md
-  - When to use pykvd: when-to-use.md
-  - How pykvd is tested: how-it-is-tested.md
-  - Installing: installing.md
-  - Tutorial: tutorial.md
-  - How do I …: how-do-i.md
-  - Using it:
+  - Start:
+      - Home: index.md
+      - When to use pykvd: when-to-use.md
+      - Installing: installing.md
+      - Tutorial: tutorial.md
+  - Python:
       - Client library: client.md
       - Coordination: coordination.md
       - Queues: queues.md
       - Connections and errors: connections.md
       - Embedding: embedding.md
-      - Embedding on several hosts: several-hosts.md
-      - From a directory to a cluster: moving.md
       - Testing: testing.md
-      - Examples: examples.md
-      - Command line: cli.md
-      - Console: console.md
-      - HTTP and JSON: http.md
-  - Setting up:
+  - Run:
       - A single server: single-server.md
       - Production: production.md
-      - Certificates: certificates.md
-      - Security: security.md
-      - Sizing and tuning: sizing.md
-      - Deploying: deploying.md
       - Backups: backups.md
-      - Monitoring: monitoring.md
-      - Quotas for a prefix: quotas.md
-  - Running it:
       - Operating: operating.md
-      - Doctor: doctor.md
-      - Troubleshooting: troubleshooting.md
-      - Recovery: recovery.md
-      - Upgrading: upgrading.md
-      - Changelog: changelog.md
-  - Coming from etcd:
-      - Migrating: migrating.md
-      - Coming from python-etcd3: python-etcd3.md
-      - Differences: reference/differences.md
-      - Discovery: discovery.md
-      - Proxies: proxies.md
-      - The v2 API: v2.md
-  - Reference:
-      - Glossary: glossary.md
-      - Guarantees: guarantees.md
-      - Limits: limits.md
-      - Compatibility: compatibility.md
-      - Performance: performance.md
-      - Benchmark results: reference/benchmarks.md
-      - Server options: reference/flags.md
-      - Commands: reference/commands.md
-      - Metrics and logs: reference/metrics.md
-      - Archives: reference/archives.md
-      - Extensions of the wire API: reference/extensions.md
-      - In detail:
-          - Client: reference/client-details.md
-          - Recipes: reference/recipes.md
-          - Embedding: reference/embedding-details.md
-          - HTTP proxies: reference/http-proxies.md
-          - Command line: reference/cli-details.md
-          - Guarantees: reference/guarantees-details.md
-          - Limits: reference/limits-details.md
-          - Operating: reference/operating-details.md
-          - Monitoring: reference/monitoring-details.md
-          - Security: reference/security-details.md
-          - Recovery: reference/recovery-details.md
-          - Migrating: reference/migrating-details.md
-          - Members' messages: reference/member-messages.md
-          - Platforms: reference/platforms.md
-          - Older releases: reference/older-releases.md
-  - Python API:
-      - Blocking client: reference/client.md
-      - asyncio client: reference/asyncio.md
-      - Results: reference/results.md
-      - Conditions and operations: reference/transactions.md
-      - Errors: reference/errors.md
-      - Servers in a program: reference/embedding.md
-      - Configuration: reference/configuration.md
-      - Backups from Python: reference/backups.md
-      - pytest fixtures: reference/testing.md
-      - Proxies in a program: reference/proxies.md
-      - Transports: reference/transports.md
+  - When you need it:
+      - How do I …: how-do-i.md
+      - Examples: examples.md
+      - Tools:
+          - Command line: cli.md
+          - Console: console.md
+          - HTTP and JSON: http.md
+      - Setting up:
+          - Embedding on several hosts: several-hosts.md
+          - From a directory to a cluster: moving.md
+          - Certificates: certificates.md
+          - Security: security.md
+          - Sizing and tuning: sizing.md
+          - Deploying: deploying.md
+          - Monitoring: monitoring.md
+          - Quotas for a prefix: quotas.md
+      - Repairing and upgrading:
+          - Doctor: doctor.md
+          - Troubleshooting: troubleshooting.md
+          - Recovery: recovery.md
+          - Upgrading: upgrading.md
+          - Changelog: changelog.md
+      - Coming from etcd:
+          - Migrating: migrating.md
+          - Coming from python-etcd3: python-etcd3.md
+          - Differences: reference/differences.md
+          - Discovery: discovery.md
+          - Proxies: proxies.md
+          - The v2 API: v2.md
+      - Reference:
+          - Glossary: glossary.md
+          - Guarantees: guarantees.md
+          - Limits: limits.md
+          - Compatibility: compatibility.md
+          - Performance: performance.md
+          - How pykvd is tested: how-it-is-tested.md
+          - Server options: reference/flags.md
+          - Commands: reference/commands.md
+          - Metrics and logs: reference/metrics.md
+          - Archives: reference/archives.md
+          - Extensions of the wire API: reference/extensions.md
+          - In detail:
+              - Client: reference/client-details.md
+              - Recipes: reference/recipes.md
+              - Embedding: reference/embedding-details.md
+              - HTTP proxies: reference/http-proxies.md
+              - Command line: reference/cli-details.md
+              - Guarantees: reference/guarantees-details.md
+              - Limits: reference/limits-details.md
+              - Operating: reference/operating-details.md
+              - Monitoring: reference/monitoring-details.md
+              - Security: reference/security-details.md
+              - Recovery: reference/recovery-details.md
+              - Migrating: reference/migrating-details.md
+              - Members' messages: reference/member-messages.md
+              - Platforms: reference/platforms.md
+              - Older releases: reference/older-releases.md
+      - Python API:
+          - Blocking client: reference/client.md
+          - asyncio client: reference/asyncio.md
+          - Results: reference/results.md
+          - Conditions and operations: reference/transactions.md
+          - Errors: reference/errors.md
+          - Servers in a program: reference/embedding.md
+          - Configuration: reference/configuration.md
+          - Backups from Python: reference/backups.md
+          - pytest fixtures: reference/testing.md
+          - Proxies in a program: reference/proxies.md
+          - Transports: reference/transports.md
   - Changing pykvd:
       - Architecture: architecture.md
       - Where do I change X?: changing.md
+      - Benchmark results: reference/benchmarks.md
       - Decisions:
           - Own transport: adr/0001-own-transport.md
           - WAL format: adr/0002-wal-format.md
@@ -155,3 +159,5 @@ nav:
           - Succession of timelines: adr/0022-succession-of-timelines.md
           - Tricks that stay: adr/0023-tricks-that-stay.md
           - Four races: adr/0024-four-races.md
+          - Bounded resources: adr/0025-bounded-resources.md
+          - Reading archives back: adr/0026-reading-archives-back.md

@@ -37,7 +37,7 @@ _V2_PREFIX = b"/_etcd/v2/"
 #: gRPC's largest message size. The destination enforces its own, lower request limit.
 _REQUEST_BYTES = (1 << 31) - 1
 #: pykvd's data file is up to this many times as large as etcd's for the same data
-#: (docs/reference/operating-details.md).
+#: (docs/adr/0003-store-layout.md).
 _GROWTH = 1.4
 #: Seconds that a restore waits to see whether a server runs at the destination's address already.
 _FIRST_RESPONSE_S = 1.0

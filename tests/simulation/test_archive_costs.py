@@ -1,6 +1,6 @@
 """Counts the requests and bytes of a server with the default settings, on virtual time.
 
-docs/reference/archives.md has the counts, which `pytest -s -m long` prints.
+docs/adr/0026-reading-archives-back.md has the counts, which `pytest -s -m long` prints.
 """
 
 import shutil

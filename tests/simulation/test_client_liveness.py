@@ -1,4 +1,4 @@
-"""Our client beside a broken minority: one delay, then none (bounds: guarantees-details.md)."""
+"""Our client beside a broken minority: one delay, then none (bounds: ADR 18)."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from tests.harness.methods import Method
 
 MEGABYTE = 1 << 20
-#: As docs/reference/limits-details.md has them.
+#: As docs/adr/0025-bounded-resources.md has them.
 DOWNLOADS, KEPT_DESCRIPTORS = 128, 64
 LONG = pytest.mark.long
 COUNTS = {

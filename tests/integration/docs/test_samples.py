@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+import yaml
 
 import pykvd
 from pykvd.config.support import NO_EFFECT
@@ -20,7 +21,16 @@ from tests.integration.docs.running import (
     check_test_files,
     run,
 )
-from tests.integration.docs.samples import PAGES, ROOT, commands, files, has_tests, program, samples
+from tests.integration.docs.samples import (
+    PAGES,
+    ROOT,
+    commands,
+    files,
+    has_tests,
+    printed,
+    program,
+    samples,
+)
 
 TUTORIAL = ROOT / "docs" / "tutorial.md"
 
@@ -52,6 +62,16 @@ def test_the_manuals_sample_programs_run_and_print_what_is_shown(
     page: Path, tmp_path: Path, server: pykvd.BackgroundServer
 ) -> None:
     check_program(page, tmp_path, server)
+
+
+def test_the_newcomers_three_sections_are_short_and_show_results_instead_of_asserting() -> None:
+    sections = yaml.safe_load((ROOT / "mkdocs.yml").read_text())["nav"][:3]
+    pages = [ROOT / "docs" / each for each in re.findall(r"[\w-]+\.md", str(sections))]
+    assert TUTORIAL in pages
+    assert sum(len(page.read_text().split()) for page in pages) <= 15_000
+    assert [name(page) for page in pages if "assert " in program(page)] == []
+    # `check_program` compares the output only on a page that shows some.
+    assert [name(page) for page in pages if program(page) and not printed(page)] == []
 
 
 def test_the_sample_of_lead_ends_without_an_error_while_another_program_leads(

@@ -2,7 +2,7 @@
 
 The idea is TigerBeetle's ("Simulation Testing For Liveness", 2023): a run that heals everything
 hides each wait that only the return of a broken member ends. The bounds are those of
-docs/reference/guarantees-details.md.
+docs/adr/0018-fast-elections.md.
 """
 
 from __future__ import annotations
