@@ -1,4 +1,8 @@
-"""Windows of metrics: how much a member's counters have risen between two snapshots of them."""
+"""Windows of metrics: how much a member's counters have risen between two snapshots of them.
+
+Each member samples its counters every 5 s, in memory. So a window is up to 5 s longer than asked
+for, and begins no earlier than the member's start.
+"""
 
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -3,6 +3,9 @@
 A server changes no owner. The directory's user decides what the names in it lead to. So owners are
 changed only through descriptors of what this process has made, and links are checked before they
 are followed. For other users than root nothing here has an effect.
+
+On the way to files that it gives to a user, root follows another user's symbolic link only if that
+leads to the same user's own files. Under `sudo`, the caller's links count as root's.
 """
 
 import errno
