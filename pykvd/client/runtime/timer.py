@@ -30,18 +30,21 @@ class Timer:
     def __init__(self, ended: threading.Event) -> None:
         """Create a timer whose thread stops when `ended` is set."""
         self._ended = ended
-        self._calls: dict[Callable[[], None], bool] = {}
+        self._calls: dict[object, Callable[[], None]] = {}
         self._was_used = False
         self._running = _thread.allocate_lock()
         """Held by the one thread that makes the calls."""
 
     def add(self, call: Callable[[], None]) -> Callable[[], object]:
         """Make `call` soon; return a function that cancels it."""
-        self._calls[call] = self._was_used = True
+        # The function that cancels must not refer to `call`, whose owner keeps that function.
+        key = object()
+        self._calls[key] = call
+        self._was_used = True
         # The thread serves later callers too, so it must not inherit this caller's context.
         if not (self._running.locked() or Context().run(Job(self._run).start)):
             raise RuntimeError("can't start new thread")
-        return partial(self._calls.pop, call, None)
+        return partial(self._calls.pop, key, None)
 
     def _run(self) -> None:
         # Check again after releasing `_running`: `add` starts no thread while it is held.
@@ -61,13 +64,14 @@ class Timer:
             self._was_used = False
             waiting = list(self._calls)
             if self._ended.wait(TICK):
+                self._calls.clear()
                 return
             self._make(waiting)
 
-    def _make(self, calls: list[Callable[[], None]]) -> None:
-        for call in calls:
-            if self._calls.pop(call, False):
+    def _make(self, keys: list[object]) -> None:
+        for key in keys:
+            if call := self._calls.pop(key, None):
                 try:
                     call()
                 except RuntimeError:  # no thread can start now, so try again at the next tick
-                    self._calls[call] = True
+                    self._calls[key] = call

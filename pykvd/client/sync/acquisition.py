@@ -115,8 +115,10 @@ class Acquisition(BaseAcquisition[R]):
                 # already. So do not start: nothing would release what this thread acquires.
                 if left:
                     raise _Abandoned
-                return self._runner.settle(self._while_wanted(plan, step, left))
+                run = self._runner.resume if step else self._runner.settle
+                return run(self._while_wanted(plan, step, left))
             finally:
+                plan.close()
                 caller.clear()
                 if not self.recipe.acquired:
                     self._guard = None

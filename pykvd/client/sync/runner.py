@@ -111,6 +111,10 @@ class Runner(PerProcess):
     def settle(self, plan: Plan[T]) -> T:
         """Like `run`, but `close` waits for `plan`, so that it can still undo its writes."""
         self.check()
+        return self.resume(plan)
+
+    def resume(self, plan: Plan[T]) -> T:
+        """Like `settle`, for a call that has begun, and so must go on while the client closes."""
         return self.settle_late(self._as_call(plan))
 
     def settle_late(self, plan: Plan[T]) -> T:
