@@ -49,6 +49,8 @@ queue put jobs job
 queue list
 queue show jobs
 queue cancel jobs jobs/1
+schedule status nightly ! there is no schedule
+schedule list
 init 127.0.0.1
 hosts apply 127.0.0.2 ! is not a host
 hosts install . ! neither a wheel

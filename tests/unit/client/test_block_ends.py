@@ -48,7 +48,7 @@ def test_an_exception_leaves_a_recipes_with_block_at_once_in_an_outage_and_clean
         raise failure
 
     async def scenario(actor):
-        await actor.do(partial(actor.client.put, "q/1", ""))
+        await actor.do(partial(actor.client.queue("q").put, ""))
         for name, make in BLOCKS.items():
             with pytest.raises(failure):
                 await actor._block(make(actor.client), body)
