@@ -126,7 +126,8 @@ class Taker:
         keys = self._keys
         most = self._plain_max
         ending = finished[:most]
-        reading = get(keys.ready, prefix=True, limit=most)
+        tries = 1 + min(FALLBACKS, most // 3)
+        reading = get(keys.ready, prefix=True, limit=tries if count == 1 else most)
         seen, self._ready = self._ready, None
         if count and not (seen or ending):
             yield from self._give_way(deadline)
@@ -136,7 +137,7 @@ class Taker:
         markers = [each for each in map(keys.marker, seen or ()) if each.job_id not in ending]
         markers = [each for each in markers if not before or each.job_id < before]
         if count == 1:
-            choices = [[each] for each in markers[: 1 + min(FALLBACKS, most // 3)]]
+            choices = [[each] for each in markers[:tries]]
         else:
             choices = [markers[:count]] if count and markers else []
         if not (choices or ending):

@@ -337,7 +337,7 @@ def test_no_call_reads_more_beside_a_backlog(world, state):
 
     @running(world)
     async def _(client):
-        assert await keys_sent(client, 60) <= 1
+        assert await keys_sent(client, 60) <= 8  # with etcd, the markers that one Txn tries
 
 
 def test_both_spellings_of_a_name_are_one_queue(world):

@@ -1,5 +1,6 @@
 """Claims: one worker at a time has a job, which leaves only finished or as a dead letter."""
 
+from collections import defaultdict
 from contextlib import suppress
 from functools import partial
 
@@ -26,6 +27,7 @@ class Claiming(Queueing):
         self._grows = self.rng.random() < 0.3
         if any("quota" in each for each in self.plan.faults):
             self.ttl = min(self.ttl, 6)  # a claim that finds no room for its ending has to expire
+        self._runs, self._changes_seen = defaultdict(list), 0
         self._told = []
         """The run markers that workers were told of."""
 
@@ -86,9 +88,11 @@ class Claiming(Queueing):
 
     def runs_of(self, kv):
         """The run markers that takes have made for a job."""
-        puts = [change.kv for change in self.history if change.kv.version == 1]
-        run = self.folder + b"run/"
-        return [each for each in puts if each.key.startswith(run) and id_of(each) == id_of(kv)]
+        for _, each, _ in self.history.changes[self._changes_seen :]:
+            if each.version == 1 and each.key.startswith(self.folder + b"run/"):
+                self._runs[id_of(each)].append(each)
+        self._changes_seen = len(self.history.changes)
+        return self._runs[id_of(kv)]
 
     def told(self, actor, claim, kv):
         """The marker by which this worker has the job; None if it has lost it already."""
