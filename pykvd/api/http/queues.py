@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from pykvd.api.console.address import QUEUES
+from pykvd.api.gateway import codec
 from pykvd.api.gateway.errors import error_response
 from pykvd.api.http.as_caller import run_as_caller
 from pykvd.client.errors import EtcdError
@@ -64,7 +65,7 @@ def _arguments(body: bytes) -> Fields:
 
     Raises TypeError or ValueError.
     """
-    fields = json.loads(body)
+    fields = next(codec.load(body), None)
     if not isinstance(fields, dict):
         raise TypeError("the request is no JSON object")
     decode = partial(b64decode, validate=True)
@@ -97,7 +98,7 @@ def _search_schedules(engine: Engine, prefix: bytes) -> Plan[list[Fields]]:
 def _schedules(engine: Engine, names: list[bytes]) -> Plan[list[Fields]]:
     found = []
     for name in names:
-        # A schedule takes one slash off its name, which may end with another.
+        # `schedule_status` removes one final slash. Add one, so that a name keeps its own.
         status = yield from schedule_status(engine, name + b"/")
         if status:
             found.append(asdict(status))

@@ -13,7 +13,7 @@ from tests.harness import ETCD, PYKVD, running
 from tests.integration.console.browser import CUT_OFF, console, log_in, press
 from tests.integration.console.editing import finish
 from tests.integration.console.local_console import local_console
-from tests.integration.http.serving import call
+from tests.integration.http.serving import Connection, call
 
 MARKUP = "<img src=x onerror=alert(1)>"
 PROCESS = f"{socket.gethostname()} pid {os.getpid()}"
@@ -193,3 +193,13 @@ def test_a_user_sees_and_changes_only_the_queues_that_its_roles_allow(browser):
 def test_a_malformed_request_is_refused(server, method, body):
     answer = call(server.endpoint, f"/ui/queues/{method}", body)
     assert (answer.status, answer.json["code"]) == (400, 3)
+
+
+@pytest.mark.parametrize(
+    "body", [b"[" * 200_000, b'{"names": [%b[]]}' % (b"[]," * 200_000)], ids=["deep", "wide"]
+)
+def test_a_request_has_the_limits_of_the_gateway(server, body):
+    with Connection(server.endpoint) as connection:
+        answer = connection.request("POST", "/ui/queues/queues", body)
+    assert answer.status == 400
+    assert "objects and lists" in answer.json["message"]
