@@ -211,7 +211,8 @@ def _switch(rollout: Rollout, job: Unfinished) -> None:
                 rollout.start(host)
         rollout.wait_healthy(group)
         if is_unused and job.first in group:
-            # The cluster has skipped further revisions at its start.
+            # The cluster has raised its revision at its start. Record the new one, by which a rerun
+            # of the command tells whether clients have written since.
             job._replace(revision=rollout.members.health().revision).save(rollout.folder)
     _delete(rollout.folder.restoring)
 
@@ -303,8 +304,8 @@ def _raise_revision(rollout: Rollout, backup: Backup, host: str, label: str, ser
         _prepare(rollout, backup._replace(words=words), host, label, old)
         return _revision(rollout, host, label)
 
-    # The result of a known bump shows how much is missing. A bump by all of `old` would double
-    # revisions that come from the clock.
+    # A bump is added to the backup's revision, which is unknown here. So restore with a known bump
+    # first, and then add only what is missing: adding all of `old` could double the revision.
     new = prepare(BUMP_REVISION)
     return new if needed <= new else prepare(old - new + 2 * BUMP_REVISION)
 

@@ -51,7 +51,7 @@ class IdleWorkers:
         applier.listeners.append(self._changed)
 
     def add(self, prefix: bytes, watcher: Watcher, wake: Callable[[Watcher, bytes], None]) -> None:
-        """Add a worker that waits for work below `prefix`: its watch's, or that of older items."""
+        """Add a worker that waits for work below `prefix`, which is `NAME#/` or `NAME/`."""
         workers = self._queues.setdefault(prefix, OrderedDict())
         workers[watcher] = _Worker(wake, self._store.revision)
 
@@ -108,6 +108,7 @@ class IdleWorkers:
             # Workers sleep until the earliest due time, so a later one is no news.
             return self._first_key(prefix + DUE) == key
         if name.startswith(WORKER) and key not in self._store.lease_of:
+            # A worker whose key has no lease is gone, so the jobs that it was running are free.
             return bool(self._first_key(prefix + RUN + name[len(WORKER) :] + b"/"))
         return False
 

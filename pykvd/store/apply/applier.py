@@ -98,7 +98,6 @@ class Applier:
         #: The number of changes that the write in progress will make, if known in advance.
         self._expected = 0
         self._keys_before = 0
-        #: The number of revisions that the end of a lease has made.
         self._clock = clock
         self._min_lease_ttl = min_lease_ttl
         self.quotas = Quotas(store, header, self.cluster)
@@ -388,6 +387,7 @@ class Applier:
         self._writer.delete(request.deleted)
         branch = txn.Branch(succeeded=True, ops=ops, nested=[])
         pieces = yield from txn.run_in_steps(self.store, branch, self._writer, budget)
+        # The first piece is `succeeded`. The take's own response replaces the moves' pieces.
         rest = pieces[1 + request.moved :]
         del pieces[1:]
         budget.keep(pieces, request.response)

@@ -4,7 +4,8 @@ Only a whole read counts. If something is due, and no snapshot that stays has pa
 reads the newest, which will stay longest: downloads cost money. In a directory, and for the
 command, the snapshot with which the window begins is read instead.
 
-A user that may not read can never have a whole read, and its archive must not grow for ever.
+If the object store denies reads, the pruning trusts unread snapshots. Otherwise such an archive
+would grow for ever.
 """
 
 from collections.abc import Iterable
