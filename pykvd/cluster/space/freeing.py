@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 #: An automatic defragmentation copies the whole store, so it runs only if it frees at least this
 #: fraction of the quota.
 WORTH = 0.1
+#: An automatic defragmentation leaves this fraction of the quota free on the disk, for the log.
+LOG_MARGIN = 0.1
 #: The pause after an automatic defragmentation, as a multiple of its duration. Copying the store
 #: thus takes under a tenth of the member's time.
 REST = 10
@@ -217,8 +219,10 @@ class Freeing:
         if not self._defragments or not self._usage.is_short() or self._sweeper.sweeping:
             return
         if self._wasted_bytes() >= WORTH * self._usage.limit:
-            # A copy that fills the disk would stop the member, unless its log has a reserve.
-            await self._defragment(margin=0 if self.watches_disk else SPARE_BYTES)
+            # The log grows during the copy, and a full disk would stop the member, unless its log
+            # has a reserve.
+            margin = max(SPARE_BYTES, int(LOG_MARGIN * self._usage.limit))
+            await self._defragment(margin=0 if self.watches_disk else margin)
 
     async def defragment_for_disk(self) -> None:
         """Give space back to a full disk, if the file is mostly empty. Logs errors."""

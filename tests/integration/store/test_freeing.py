@@ -12,7 +12,7 @@ import pykvd
 from pykvd.client import errors
 from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.node import Node
-from pykvd.cluster.space import admission
+from pykvd.cluster.space import admission, freeing
 from tests.harness import wait_until
 
 QUOTA = 4 << 20
@@ -156,3 +156,19 @@ def test_a_clock_that_jumps_under_a_running_server_expires_no_history(serving, s
         skip_a_day()
         fill(client)
         assert client.get("key", revision=2)
+
+
+def test_no_automatic_copy_begins_that_would_leave_the_log_too_little_disk(serving, monkeypatch):
+    free, postponed = [0], []
+    monkeypatch.setattr(freeing, "SPARE_BYTES", 0)
+    monkeypatch.setattr(
+        freeing.Freeing, "_free_bytes", lambda self: self._backend.size_in_use + free[0]
+    )
+    monkeypatch.setattr(freeing.Freeing, "_postpone", lambda _, reason: postponed.append(reason))
+    free[0] = QUOTA // 20
+    with serving() as client:
+        client.compact(rewrite(client, 0.8), physical=True)
+        wait_until(lambda: postponed, "the refusal")
+        assert client.maintenance.status().db_size > 0.8 * QUOTA
+        free[0] = QUOTA // 5
+        wait_until(lambda: client.maintenance.status().db_size < QUOTA / 2, "the copy")
