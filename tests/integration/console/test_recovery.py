@@ -36,7 +36,7 @@ LIVE_VIEWS = {
     "table": ("#/keys//app/", ".listing"),
     "value": ("#/key//app/key", ".pane"),
     "leases": ("#/leases", ".leases"),
-    "queues": ("#/queues", ".cards"),
+    "queues": ("#/queues/mail", ".jobs"),
     "cluster": ("#/cluster", ".quotas"),
 }
 #: These do not follow changes, but must not go on showing a store that is gone.
@@ -64,8 +64,8 @@ def write_state(client: Client) -> str:
     client.delete("/app/state", prefix=True)
     client.put(f"/app/{name}", "", lease=client.lease(600))
     client.put("/app/key", name)
-    client.delete("state-", prefix=True)
-    client.queue(name).put("")
+    client.queue("mail").clear()
+    client.queue("mail").put(name)
     for quota in client.quotas.list():
         client.quotas.delete(quota.prefix)
     client.quotas.set(f"/{name}", max_keys=1)
