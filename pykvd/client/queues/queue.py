@@ -67,9 +67,10 @@ class Queue:
         self, engine: Engine, name: bytes, *, has_priorities: bool = False, inbox: bool = False
     ) -> None:
         self.engine = engine
-        # In every release `queue("a/")` is `queue("a")`, while a priority queue keeps the slash.
+        # The names "a/" and "a" have the same keys in both kinds of queue, because pykvctl does not
+        # know the kind. A priority queue keeps the slash in `name`, since its old items have it.
+        self.keys = Keys(name.removesuffix(b"/"))
         self.name = name if has_priorities else name.removesuffix(b"/")
-        self.keys = Keys(self.name)
         self.has_priorities = has_priorities
         self.inbox = arguments.flag("inbox", inbox)
 

@@ -354,3 +354,10 @@ def test_queue_commands_note_a_name_without_keys_and_a_key_that_is_left_alone(
     assert run_cli(["queue", verb, name], cli.environ)[1] == b""
     client.put(f"{name}/doc-7", "")
     assert b"doc-7' alone" in run_cli(["queue", verb, name], cli.environ)[1]
+
+
+@pytest.mark.parametrize("kind", ["queue", "priority_queue"])
+def test_a_name_with_a_final_slash_is_the_same_queue_as_in_the_program(cli, client, name, kind):
+    queue = getattr(client, kind)(f"{name}/")
+    cli("queue", "put", f"{name}/", "job")
+    assert drained(queue) == [b"job"]
