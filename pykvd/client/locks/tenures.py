@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 _tenures: ContextVar[tuple[Tenure, ...]] = ContextVar("pykvd_tenures", default=())
 #: The length of `_tenures` at which `begin` next checks all of them.
 _full_check_at: ContextVar[int] = ContextVar("pykvd_tenures_checked", default=0)
-#: `begin` always checks this many of the latest tenures. A program that holds more locks than that
-#: would pay for all of them at each acquisition, so the rest are checked when their number doubles.
+#: `begin` drops the ended tenures among this many latest ones. It checks all only when their number
+#: has doubled, or a program with many locks would pay for each of them at every acquisition.
 #: An ended tenure that stays longer makes a guard stricter, never laxer.
 _CHECKED: Final = 16
 

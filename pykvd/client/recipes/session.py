@@ -238,7 +238,8 @@ class Session(Generic[L]):
         if revoke := self._owed:
             yield from undo(self.engine, revoke, failure, deadline)
             self._owed = None
-        # This comes last, since an interrupt within `let_go` can leave its event locked for ever.
+        # Repeat an interrupted `let_go` only after the revocation: the interrupt may have left the
+        # lock of the event `lost` held, and `let_go` would then hang.
         if left := self._left:
             left.let_go()
             self._left = None

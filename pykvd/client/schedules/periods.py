@@ -1,6 +1,6 @@
 """Divides time into the periods of a schedule. No I/O, and no clock.
 
-Moments are compared in UTC, because Python compares two times of one zone by their faces alone.
+Moments are compared in UTC, because Python compares two times of one zone by the wall clock.
 """
 
 from __future__ import annotations

@@ -324,7 +324,10 @@ class Schedule(Generic[L]):
         return replace(record, expression=periods.expression, zone=periods.zone, next_run=next_run)
 
     def _local(self, moment: datetime) -> datetime:
-        """Give a moment the zone's offset alone, because times of a ZoneInfo compare by faces."""
+        """Return a moment in local time with a fixed offset instead of the zone.
+
+        Python compares two times of one ZoneInfo by the wall clock, which repeats an hour a year.
+        """
         return datetime.fromisoformat(moment.astimezone(self._periods.tz).isoformat())
 
     def _shown(self, moment: datetime) -> str:

@@ -44,7 +44,7 @@ class Renewer(PerProcess):
         """Held by the one thread that renews."""
         self._job: Job[None] | None = None
         self._new: dict[int, Callable[[], object]] = {}
-        """For each lease that the thread has not been told of yet, what cancels the telling."""
+        """The leases whose `_tell` still waits in the timer, each with a function to cancel it."""
 
     def lost_event(self, lease_id: int) -> threading.Event:
         """The `lost` event, which all `Lease` objects with this id share."""
@@ -79,6 +79,7 @@ class Renewer(PerProcess):
             self._job.wait(clocks.monotonic() + CLOSE_TIMEOUT)
 
     def _tell(self, lease_id: int) -> None:
+        """Wake or start the renewing thread, so that it notices a new lease."""
         self._new.pop(lease_id, None)
         self._wake()
         if not self._running.locked() and self._has_work():
