@@ -39,6 +39,7 @@ _WITH_WHOLE_KEYS = (
     "role grant-permission",
     "role revoke-permission",
     "snapshot get",
+    "ui",
 )
 #: Commands that name their servers or files themselves, and so ignore PYKVD_URL.
 _WITH_OWN_STORE = ("backup", "hosts", "snapshot get")

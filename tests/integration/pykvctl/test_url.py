@@ -140,6 +140,7 @@ def test_a_command_without_a_server_ignores_the_variable(line):
         "check perf",
         "check datascale",
         "snapshot get file k",
+        "ui",
         "backup restore archive --into 127.0.0.1:1",
     ],
 )
