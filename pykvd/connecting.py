@@ -82,7 +82,7 @@ def _require_server() -> None:
 
 
 def _inside(target: Target, client: C) -> C:
-    """Return the client in the URL's namespace; unlike other views, this one closes the client."""
+    """Return a view of `client` in the URL's namespace, if any; closing it closes `client`."""
     if not target.namespace:
         return client
     view = client.namespace(target.namespace)

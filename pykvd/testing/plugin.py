@@ -98,16 +98,18 @@ def pykvd_url(pykvd_server: BackgroundServer) -> Iterator[str]:
         text = "pykvd_url needs http:// addresses in the marker's listen_client_urls"
         raise pytest.fail.Exception(text, pytrace=False)
     url = f"pykvd://{pykvd_server.endpoint}"
-    # Not the fixture `monkeypatch`: a test that calls its `undo` would get the real store's URL.
+    # Do not use the fixture `monkeypatch`: a test that calls `monkeypatch.undo()` would restore the
+    # original PYKVD_URL, which may name a real store.
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYKVD_URL", url)
         yield url
 
 
 def _share(directory: str | os.PathLike[str] | None, own: str) -> None:
-    """Make a fixture's folder in the marker's directory, which is for both server and cluster.
+    """Create the subfolder `own` in the marker's directory, if that directory exists.
 
-    Without that folder, data of the other kind would count as a mistake, and be refused.
+    The server and the cluster fixture share the directory. Without its own folder, each would take
+    the other's data for a sign of the wrong directory, and refuse to start.
     """
     if directory and os.path.isdir(directory):
         os.makedirs(os.path.join(directory, own), mode=0o700, exist_ok=True)

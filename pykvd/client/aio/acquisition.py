@@ -29,17 +29,17 @@ SHORT_HOLD: Final = 0.1
 
 
 class _Call(NamedTuple):
-    """What is known of a caller at the moment of its call."""
+    """The task that called a method, and its state at that moment; see `by_caller`."""
 
     caller: object
     held: object
-    """The acquisition that the caller held."""
+    """The acquisition that the calling task already had, if any."""
     tenure: tenures.Tenure
-    """Stands in the caller's context for the acquisition that the call may make."""
+    """The entry in the caller's `contextvars` for the acquisition that the call may make."""
 
 
 _calls: dict[object, _Call] = {}
-"""Maps a task that runs another task's call to that call."""
+"""The calls that `wait_for` or `gather` run for other tasks, by the task that runs each."""
 
 
 def _running() -> object:
@@ -108,7 +108,7 @@ class Acquisition(BaseAcquisition[R]):
 
     @staticmethod
     def tenure_of_call() -> tenures.Tenure:
-        """A tenure in the caller's context, even if another task runs the call."""
+        """Return the tenure (see `tenures`) of the calling task, even if another runs the call."""
         call = _calls.get(_running())
         return call.tenure if call else tenures.begin()
 
@@ -142,12 +142,12 @@ class Acquisition(BaseAcquisition[R]):
         return await self.run(plan)
 
     def watch(self, key_watch: KeyWatch[Any]) -> None:
-        """Soon start a task that notices if the lock's or leader's key is deleted.
+        """After `SHORT_HOLD`, start a task that notices if the lock's or leader's key is deleted.
 
-        Called by the plan that has won. Raises ClientClosed.
+        Called when the lock or election is won. Raises ClientClosed.
         """
         self._runner.check()
-        # A timer costs much less than a task that begins with a pause.
+        # Use a timer, which costs much less than a task that starts now and sleeps first.
         timer = asyncio.get_running_loop().call_later(SHORT_HOLD, self._watch, key_watch)
         key_watch.on_stop = timer.cancel
 

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def check(field: str, function: object) -> None:
-    """Raise TypeError unless a call of `function` does its work, or returns an awaitable."""
+    """Raise TypeError if `function` is not callable, or is a generator, which would never run."""
     if not callable(function):
         raise TypeError(f"{field}: expected a function, got {type(function).__name__}")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):

@@ -70,7 +70,7 @@ class _Contest(Generic[C]):
     _block: Block
     _name: bytes
     _trusts_intact_key: bool
-    """Whether a key that the release finds intact overrules a loss that the client had assumed."""
+    """Whether a lock that the client assumed lost counts as held if the release finds its key."""
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r}>"
@@ -139,7 +139,7 @@ class _Contest(Generic[C]):
             block_ends.log(self, problem)
         except BaseException as problem:
             if block_ends.is_interrupt(type(problem)):
-                failure = problem  # LeaseLost must not replace it
+                failure = problem  # so that LeaseLost does not replace the interrupt
             await _abandon(block.acquisition)
             raise
         finally:

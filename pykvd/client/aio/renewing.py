@@ -16,7 +16,10 @@ if TYPE_CHECKING:
     from pykvd.client.services.leases import Keeper
 
 DELAY: Final = 0.02
-"""Seconds until the task is told of a new lease: most locks end sooner, and cost no task."""
+"""Seconds until the renewal task is started or woken for a new lease.
+
+Most locks are released sooner, and so never need the task.
+"""
 
 
 class Renewer(PerProcess):
@@ -35,7 +38,7 @@ class Renewer(PerProcess):
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._new: dict[int, asyncio.TimerHandle] = {}
-        """The timers of the leases that the task has not been told of yet."""
+        """By lease id, the timers that will hand new leases to the renewal task; see `DELAY`."""
 
     def lost_event(self, lease_id: int) -> asyncio.Event:
         """The `lost` event, which all `Lease` objects with this id share."""

@@ -62,7 +62,7 @@ class WriteIdentities:
     def __init__(self) -> None:
         self.tickets: dict[str, Ticket] = {}
         self.level = 0
-        """The cluster's feature level by the latest ticket; 0 if it is unknown."""
+        """The cluster's feature level, as reported with the latest `Ticket`; 0 if it is unknown."""
         self.clock_offset: float | None = None
         """The time of day at the member that gave the latest ticket, minus the engine's clock."""
         self.idle: deque[WriteIdentity] = deque(maxlen=IDLE_WRITERS)

@@ -1,4 +1,4 @@
-"""Warnings and errors for a program whose use of a recipe cannot do what it means."""
+"""Warnings and errors for programs that misuse a recipe, such as a lock or an election."""
 
 from __future__ import annotations
 

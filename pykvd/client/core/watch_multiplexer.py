@@ -109,7 +109,7 @@ class Watches:
         self._leader: AnyWatcher | Watches | None = None
         """The watch whose consumer leads; this object while a background plan does."""
         self._opening_error: Exception | None = None
-        """Why the background could not open the stream, for a timed wait under way to raise."""
+        """The error of a background attempt to open the stream; the waiting caller raises it."""
         self._sleepers: dict[AnyWatcher, None] = {}
         self._stream: Stream | AsyncStream | None = None
         self._progress_due = False
@@ -219,9 +219,9 @@ class Watches:
         on_error: Callable[[Exception], None],
         has_begun: Signal | None = None,
     ) -> Plan[None]:
-        """Serve the stream until `is_done`, unless a caller does so by now.
+        """Read the stream in the background until `is_done`, unless a caller already reads it.
 
-        `on_error` gets a failure such as a refused login, under the lock.
+        `on_error` is called with a failure such as a refused login, while `self.lock` is held.
         """
         with self.lock:
             if has_begun:

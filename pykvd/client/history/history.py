@@ -44,8 +44,8 @@ TIMES_AT_ONCE: Final = 10_000
 #: How many versions of a key are read in one request when only their hashes are kept. At the
 #: default limit of 1.5 MiB per value, they take 24 MiB.
 VALUES_AT_ONCE: Final = 16
-#: The fewest revisions that a search for the newest changes of a prefix replays, and the factor by
-#: which that span grows while it has too few of them.
+#: A search for the newest changes of a prefix first replays at least SHORTEST_SPAN revisions. While
+#: it finds too few changes, it multiplies that span by SPAN_GROWTH.
 SHORTEST_SPAN: Final = 100
 SPAN_GROWTH: Final = 8
 
@@ -189,8 +189,9 @@ def prefix_history(
 def _recent_starts(limit: int, compacted: int, last: int, restored: list[Restore]) -> Iterator[int]:
     """Yield ever older revisions from which a replay may find the newest `limit` changes.
 
-    A watch runs only forwards. The spans grow fast and end at half of the history, so that they add
-    little to the search of a prefix that has fewer changes.
+    A watch runs only forwards, so the search has to guess where to start. The replayed spans grow
+    fast and stop at half of the history, so that the failed guesses add little to the full replay
+    that a prefix with fewer changes needs.
     """
     span = max(SHORTEST_SPAN, 2 * limit)
     while count_back(last, 2 * span, restored) > compacted:
@@ -203,8 +204,9 @@ def _newest(
 ) -> Plan[deque[PrefixChange]]:
     """Replay from each start until one has `limit` changes after it, or else replay all."""
     for start in starts:
-        # Behind etcd's proxy the restores are unknown, so a start may be a skipped revision. A real
-        # compaction also fails the last replay.
+        # Behind etcd's proxy the client cannot list the restores, so `start` may be a revision that
+        # a restore skipped, which counts as compacted. Ignoring that error hides no real
+        # compaction, because the full replay below would raise it too.
         with contextlib.suppress(errors.Compacted):
             if len(found := (yield from _summaries(replay, start, limit))) == limit:
                 return found

@@ -195,7 +195,7 @@ class Revert:
         self._plan_passes()
 
     def trial(self) -> Revert:
-        """Return a dry run of this revert, which has begun and compares the same two revisions."""
+        """Return a dry run of this revert that compares the same two revisions; needs `begin`."""
         trial = Revert(
             self._engine,
             self._prefix,

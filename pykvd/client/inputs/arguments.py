@@ -105,7 +105,10 @@ def choice(field: str, given: object, choices: Iterable[str]) -> str:
 
 
 def check_namespace(field: str, given: object) -> None:
-    """Refuse a text that also matches its neighbours; bytes may be an ID of fixed length."""
+    """Refuse a namespace such as `/tenants/1`, which would also match `/tenants/10`.
+
+    Only a `str` is checked: bytes may be an ID of fixed length, which needs no separator.
+    """
     if isinstance(given, str) and ends_within_name(key(field, given)):
         raise ValueError(
             f"{field}: if keys exist under {given!r} already, pass any_prefix=True to the client's "

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from pykvd.client.wire.tls import TLS
     from pykvd.common.clocks import Duration
 
-#: A URL without a path, except that of the JSON gateway, which names the same server.
+#: Matches a URL without a path, or with `/v3`: the JSON gateway there is the same server.
 _URL = re.compile(r"\w+://[^/?#]*(/v3)?/*")
 
 DEFAULT_ENDPOINT = "127.0.0.1:2379"
@@ -39,7 +39,8 @@ def parse_endpoints(given: str | Iterable[str], tls: TLS | None = None) -> list[
     try:
         return list(dict.fromkeys(_checked(text, tls) for text in named))
     except ValueError:
-        # A password with a comma or a slash can be in any part of the text that the error quotes.
+        # The error quotes an endpoint, so hide it if any endpoint has a login: a comma or a slash
+        # in a password can make a part of it look like an endpoint or a path.
         if not any("@" in text for text in named):
             raise
     raise ValueError(

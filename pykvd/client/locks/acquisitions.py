@@ -66,7 +66,7 @@ class BaseAcquisition(OwningProcess, Generic[R]):
         self.delegated = self.is_delegated()
         self.abandoned = self.in_block = self.waiting = False
         self.has_won = False
-        """Whether this acquisition has ever held."""
+        """Whether this acquisition has ever been granted, even if it has ended since."""
         self.ends_block = False
         """Set when the `with` block ends, so that the release checks for a loss."""
         self.was_lost = False
@@ -88,7 +88,7 @@ class BaseAcquisition(OwningProcess, Generic[R]):
 
     @staticmethod
     def tenure_of_call() -> tenures.Tenure:
-        """Return a tenure in the context of the thread or task that made the present call."""
+        """Return a tenure (see `tenures`) in the context of the calling thread or task."""
         return tenures.begin()
 
     def was_held_at_call(self) -> bool:
@@ -224,11 +224,11 @@ class Acquisitions(Generic[U]):
         return self._meant()[0]
 
     def fenced(self, *, for_token: bool = False, trusts_strangers: bool = False) -> U:
-        """Return the acquisition that the caller's guard or fencing token stands for.
+        """Return the acquisition that the caller's `held()` guard or fencing token stands for.
 
-        That is the acquisition that the caller has made or inherited. If the caller may be either
-        a late helper of an earlier holder or a helper of the present holder, this raises
-        RuntimeError: a true guard would be wrong for the first, and a false guard for the second.
+        That is the acquisition that the caller has made, or inherited through `contextvars`. Raises
+        RuntimeError if it is unclear whether the caller works for the present holder or is a task
+        left over from an earlier one: the guard must hold for the first, and fail for the second.
         With `trusts_strangers`, a caller that has no acquisition always acts for the holder.
         """
         if not self._thread_local or self._statement():

@@ -208,7 +208,7 @@ class DoubleBarrier(Generic[L]):
         )
 
     def _closing(self) -> Operation:
-        """Return the deletion of the `ready` key, which spares data that a program put there."""
+        """Return an operation that deletes the `ready` key, unless a program put a value there."""
         return nested(Draft().when(value(self._ready) == b"").then(delete(self._ready)))
 
     def _until_ready(self, entry: ContenderKey, deadline: float | None) -> Plan[int]:

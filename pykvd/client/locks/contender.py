@@ -189,7 +189,7 @@ class ContenderKey:
         return rpc.Compare(target=rpc.Compare.CREATE, key=self.key, create_revision=self.revision)
 
     def is_same(self, pair: KeyValue) -> bool:
-        """Whether a read has found the key that we created, and no later one of its name."""
+        """Whether `pair` is the key that this contender created, not a later key of that name."""
         return pair.key == self.key and pair.create_revision == self.revision
 
     def check(self, deadline: float | None) -> Plan[None]:

@@ -39,7 +39,7 @@ class KeyWatch(Generic[L]):
         """Ends the pause after a failure; made only then, since most locks never need it."""
         self._watcher: Watcher | None = None
         self.on_stop: Callable[[], object] | None = None
-        """Set by a caller that has put off `watch`, to call that off."""
+        """Called by `stop`; a caller that starts `watch` by a timer cancels the timer here."""
 
     @property
     def lasts(self) -> bool:

@@ -78,8 +78,9 @@ def find(
 ) -> Plan[RangeResult]:
     """Read a lock's oldest contender key, or the newest `most` created `before` a revision.
 
-    `only_own` passes over other keys with a lease. The result's `more` says that several reads were
-    needed, so its keys may not have existed at the same time.
+    `only_own` skips leased keys that no lock, election or semaphore of this name has made. The
+    result's `more` says that several reads were needed, so its keys may not have existed at the
+    same time.
     """
     request = rpc.RangeRequest(
         key=name + b"/",
@@ -191,8 +192,9 @@ class Line:
     def wait(self, entry: Entry, deadline: float | None) -> Plan[None]:
         """Wait until fewer than `n` of the contenders created before `entry` are left.
 
-        Each waits for the `n` just before it only, so that a release wakes `n` waiters. Raises
-        TimeoutError, the errors of `ahead`, or StoreRolledBack if the caller has to enter again.
+        Each contender watches only the `n` just ahead of it, so that a release wakes only `n`
+        waiters. Raises TimeoutError, the errors of `ahead`, or StoreRolledBack if the caller has to
+        enter again.
         """
         find_ahead = partial(self.ahead, entry, deadline)
         while (
@@ -202,7 +204,7 @@ class Line:
             yield from self.behind({kv.key for kv in found}, found.revision, deadline, poll_at)
 
     def ahead(self, entry: Entry, deadline: float | None) -> Plan[RangeResult | None]:
-        """Return the contenders of which one must leave before `entry` can hold; None if it holds.
+        """Return the contenders that block `entry` until one of them leaves; None if it holds.
 
         Raises:
             SessionExpired: none is ahead, but the contender's own key is gone.

@@ -573,7 +573,7 @@ def _unchanged(queue: Queue, keys: list[bytes], found: list[KeyValue | None]) ->
     pairs = zip(keys, found, strict=True)
     conditions = [mod_revision(key) == (pair.mod_revision if pair else 0) for key, pair in pairs]
     for condition in conditions if prefix_of(queue.engine) else ():
-        set_guard(condition, b"")  # keeps the namespace off the key
+        set_guard(condition, b"")  # the key is complete: do not prepend the namespace
     return conditions
 
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pykvd.client.txn import Condition
 
 MANY_ATTEMPTS: Final = 10
-"""A claim warns from this many unlimited attempts on."""
+"""A claim with no limit on attempts and no retry delay warns from this attempt on."""
 
 
 class Claim(Generic[L]):

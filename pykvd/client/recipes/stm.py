@@ -97,7 +97,8 @@ class Memory:
 
         Snapshot reads are linearizable: a member's local state may not have that revision yet.
         """
-        # A Range costs less than a Txn. A proxy may answer a serializable one from its cache.
+        # Read a single key with a Range, which costs less than a Txn. Serializable reads stay in a
+        # Txn, because a proxy may answer a serializable Range from its cache.
         if len(keys) == 1 and self.is_snapshot:
             request = rpc.RangeRequest(key=keys[0], revision=at)
             response = yield from self.engine.call(methods.RANGE, request, self._timeout)

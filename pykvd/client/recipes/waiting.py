@@ -43,7 +43,7 @@ _TRANSIENT: Final = (
 
 
 def is_transient(error: BaseException) -> bool:
-    """Whether an error of the client may pass without a change of the program or its grants."""
+    """Whether a retry may succeed without a change to the program or to its permissions."""
     return isinstance(error, _TRANSIENT) and not isinstance(error, errors.PermanentlyUnavailable)
 
 

@@ -25,9 +25,10 @@ _requests: Final[WeakValues[int, set[int]]] = WeakValues()
 
 @contextmanager
 def requesting() -> Iterator[Callable[[int], None]]:
-    """Yield a function that notes a lease which this block asks for, and then gives to a keeper.
+    """Count leases as kept alive while the block requests them and hands them to a keeper.
 
-    A server knows such a lease before the keeper does.
+    Yields a function that takes the id of each such lease. Without it, `kept_leases` would miss a
+    lease that the server has granted but the keeper does not have yet.
     """
     lease_ids: set[int] = set()
     _requests[id(lease_ids)] = lease_ids
@@ -39,6 +40,7 @@ def requesting() -> Iterator[Callable[[int], None]]:
 
 def kept_leases() -> set[int]:
     """The ids of the leases that clients of this process renew, or are about to; for any thread."""
-    # A lease reaches its keeper before it leaves `_requests`, so this order misses none.
+    # Read `_requests` before the keepers. A lease is added to its keeper before it leaves
+    # `_requests`, so this order misses no lease that moves meanwhile.
     found = set[int]().union(*_requests.values())
     return found.union(*(keeper.kept() for keeper in keepers.values()))

@@ -40,7 +40,8 @@ def jobs_logger() -> Logger:
     found = logging.getLogger("pykvd.jobs")
 
     def use_last_resort(record: logging.LogRecord) -> bool:
-        # Python skips its last resort if it finds any handler, even the NullHandler of `pykvd`.
+        # `logging` falls back to stderr (`lastResort`) only if it finds no handler at all, and the
+        # NullHandler of the logger `pykvd` counts as one. So call the fallback here.
         kinds = {type(each) for each in logging.getLogger("pykvd").handlers}
         is_configured = found.handlers or logging.root.handlers
         if kinds == {logging.NullHandler} and not is_configured and logging.lastResort:

@@ -126,7 +126,8 @@ class Keys:
             record_pair.mod_revision if record_pair else 0,
             attempt,
             attempt_pair.mod_revision if attempt_pair else 0,
-            # A key without a lease, as an import leaves it, is for the lock to report.
+            # A lock key without a lease, which an import can leave, has no holder. Count the lock
+            # as free, so that the attempt to acquire it reports that key.
             is_locked=bool(holder and holder.lease),
         )
 

@@ -43,13 +43,13 @@ if TYPE_CHECKING:
 TTL: Final = 20
 """Seconds after a process's death until its run is free for another process."""
 STANDBY_POLL: Final = 1.0
-"""Seconds between two looks at a run that another process makes."""
+"""Seconds between two checks whether another process is still running the function."""
 IDLE_POLL: Final = 60.0
 """The most seconds between two looks at the clock and at the keys, since both can be set."""
 FIRST_PAUSE: Final = 10.0
 """Seconds after a period's first failure, or a tenth of the period if that is less."""
 SKEW: Final = timedelta(minutes=1)
-"""Clocks that differ by less are not reported."""
+"""A stored period further ahead of this host's clock than this is reported as clock skew."""
 
 
 def _now() -> datetime:

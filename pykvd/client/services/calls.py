@@ -118,7 +118,7 @@ class Scan:
         """The revision that the first page was read at, unless the caller chose it."""
         self.done = False
         self.count = 0
-        """The number of keys from the last page's first one on."""
+        """The latest response's count: the keys of its page and all later keys in the range."""
 
     def page(self) -> Plan[list[KeyValue]]:
         """Read the next page, and set `done` after the last one."""
@@ -155,7 +155,8 @@ def children(engine: Engine, prefix: arguments.Data, timeout: Duration | None) -
     if parent and not parent.endswith(b"/"):
         parent += b"/"
     listing = Listing(parent)
-    # Both share one request: the scan sets its revision, and the listing where it goes on.
+    # `scan` and `listing` share one request object: `scan` sets its revision, and `listing` sets
+    # the key at which the next page starts.
     scan = Scan(engine, listing.request, listing.request.limit, timeout)
 
     def plan() -> Plan[list[bytes]]:

@@ -8,9 +8,9 @@ from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 from pykvd.pb import rpc_pb2 as rpc
 
 PAGE: Final = 1000
-"""The most keys that one request reads; small children share a request."""
+"""The most keys that one request reads; one page can cover many children with few keys."""
 SHORT_PAGE: Final = 16
-"""The keys that a request reads while each child has more than a whole page."""
+"""The page size while each child has `PAGE` keys or more, since only its first key is needed."""
 
 
 class Listing:
@@ -32,7 +32,7 @@ class Listing:
         )
         """The request for the next page."""
         self._left = 0
-        """The number of keys from the last page's first one on."""
+        """The previous response's count: the keys of its page and all later keys in the range."""
 
     def add(self, keys: list[bytes], count: int) -> None:
         """Take a response's keys and count, and make `request` begin after the last child."""
@@ -42,7 +42,9 @@ class Listing:
         found = list(dict.fromkeys(key[: end or None] for key, end in zip(keys, ends, strict=True)))
         self.children += found
         self.request.key = prefix_end(found[-1]) if ends[-1] else found[-1] + b"\0"
-        # A short page cannot show that its child is large, but the counts show that of the last.
+        # Use short pages while the children have many keys. A short page cannot show how many keys
+        # its child has, so judge by the previous child: the drop in `count` since the previous
+        # response is the number of keys that were read or skipped.
         passed, self._left = self._left - count, count
         has_large_children = len(found) == 1 and max(len(keys), passed) >= PAGE
         self.request.limit = SHORT_PAGE if has_large_children else PAGE

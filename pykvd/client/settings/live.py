@@ -38,7 +38,7 @@ M = TypeVar("M")
 
 
 class LiveSettings(Generic[M]):
-    """The state and the plans behind both clients' `Settings`."""
+    """The logic of `Settings` that the blocking and the asyncio client share."""
 
     value: M
     """The last valid settings; set by `start`."""
@@ -180,7 +180,8 @@ class LiveSettings(Generic[M]):
                 break
             if engine.clock() >= deadline:
                 raise errors.DeadlineExceeded("other clients have kept changing the settings")
-        # The write has succeeded, also if the mirror is closed or cannot follow now.
+        # The write has succeeded, so do not fail the call if the local mirror is closed or cannot
+        # catch up now.
         with suppress(TimeoutError, errors.EtcdError):
             yield from self.replica.wait(done, engine.left(deadline))
             self._refresh()

@@ -15,7 +15,7 @@ _NEVER_RUNS: Final = (
 
 
 def check(field: str, function: object) -> None:
-    """Raise TypeError unless a call of `function` does its work."""
+    """Raise TypeError if `function` is not callable, or a call would not run its body."""
     if not callable(function):
         raise TypeError(f"{field}: expected a function, got {type(function).__name__}")
     if any(test(function) for test in _LAZY):
