@@ -153,7 +153,10 @@ def _auth_of_snapshot(archive: Archive, snapshot: Name, near: Path) -> AuthTable
 
 
 def _undone_changes(found: _Differences) -> str:
-    """Word the differences from the restored store's own last state, which are later changes."""
+    """Describe the changes of auth that the restore undoes.
+
+    `found` has the differences from the last archived state of the store that was restored.
+    """
     changes = [
         kind if kind in (_AUTH_OFF, _AUTH_ON) else f"{kind}: {_listed(names)}"
         for kind, names in found.items()
@@ -168,7 +171,7 @@ def _undone_changes(found: _Differences) -> str:
 
 
 def _other_auth(found: Sequence[_Differences], reported: _Differences) -> str:
-    """Word the further differences from stores that were restored since.
+    """Describe how auth differs in the stores restored since, except for what is `reported`.
 
     Such a store may have begun at an earlier moment, so a difference need not be a later change.
     """

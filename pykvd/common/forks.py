@@ -71,7 +71,10 @@ def _files(holder: Any) -> list[Any]:
 
 
 def _inherited_sockets() -> list[tuple[Any, OpenFile]]:
-    """The kept sockets of the parent. An earlier hook may have connected anew in this child."""
+    """Return the kept sockets that this forked child has inherited from its parent.
+
+    Sockets that an earlier fork hook has opened in the child are left out.
+    """
     files = ((sock, _kept_files.get(sock)) for sock in _kept.values())
     return [(sock, file) for sock, file in files if file and file.is_inherited]
 

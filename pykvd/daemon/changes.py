@@ -40,7 +40,7 @@ def loss(old: Settings, new: Settings) -> str:
 
 
 def weakens(name: str, old: Settings, new: Settings) -> bool:
-    """Whether the change of one option gives up a protection."""
+    """Whether the option `name` is less safe in `new` than in `old`, as when TLS is turned off."""
     if name in PROTECTIONS:
         return bool(old.get(name)) and not (new.get(name) or new.get(_STRONGER.get(name, name)))
     if name.startswith("listen_"):

@@ -1,4 +1,8 @@
-"""Keeps a directory protected: by what it remembers, and against hosts that are not its members."""
+"""Keeps a new Config from leaving a directory less protected by accident.
+
+Protections of the last start, such as TLS and backups, stay on if the Config omits them. A `join`
+that would let any host act as a member is refused unless the Config asks for that explicitly.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,8 @@ if TYPE_CHECKING:
     from pykvd.daemon.protocol import Settings
 
 _MODE = "auto_compaction_mode"
-#: Options that are no protection themselves, but say how the option before them works.
+#: For an option such as `backup_to`, the options that are no protection themselves, but only
+#: configure it.
 _COMPANIONS = {
     "auto_compaction_retention": (_MODE,),
     "backup_to": ("backup_every", "backup_lag", "backup_log"),
@@ -29,7 +34,8 @@ _RETENTIONS = ("auto_compaction_retention", "early_compaction", "backup_keep")
 def omitted_protections(last: Settings, new: Settings, named: AbstractSet[str]) -> Settings:
     """Return the protections among a directory's `last` settings that a Config has left out.
 
-    `new` are the Config's settings. `named` has the options that it gives, even as their default.
+    `new` has the Config's settings. `named` has the options that the Config sets explicitly, even
+    to their default value.
     """
     omitted = last.keys() - new.keys() - named
     names = {name for name in omitted if name in PROTECTIONS and weakens(name, last, new)}
@@ -57,7 +63,10 @@ def dropped_settings(last: Settings, new: Settings, named: AbstractSet[str]) -> 
 
 
 def check_peers(settings: Settings) -> None:
-    """Raise ConfigError if `join` would open the store to any host, and has not chosen that."""
+    """Raise ConfigError if `join` would let any host act as a member, perhaps by accident.
+
+    Such a `join` is accepted if peers need certificates, or if each address is `_is_deliberate`.
+    """
     checks_peers = settings.get("peer_cert_file") and settings.get("peer_trusted_ca_file")
     addresses = settings.get("join", ())
     if checks_peers or all(map(_is_deliberate, addresses)):
@@ -73,7 +82,7 @@ def check_peers(settings: Settings) -> None:
 
 
 def _is_deliberate(address: str) -> bool:
-    """Whether an address names its scheme, as an SRV name does too, or stays on this machine."""
+    """Whether a `join` address has an explicit scheme, is an SRV name, or is a loopback host."""
     if "://" in address or address.startswith("_"):
         return True
     host = parse_address(address, URL.parse("http://localhost:2380")).host

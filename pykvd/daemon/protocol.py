@@ -108,7 +108,7 @@ class Ready(NamedTuple):
 
     has_port: bool
     table: ChangeTable | None = None
-    """The change table. It travels as a descriptor beside the line."""
+    """Shared memory for the client's cache, sent as a file descriptor with the JSON line."""
 
 
 class Restart(NamedTuple):

@@ -43,9 +43,9 @@ class _Record(NamedTuple):
     release: str
     #: The directory's path at that start.
     directory: str
-    #: With each path inside the directory rewritten to its present place.
+    #: The settings of that start, with paths inside the directory adjusted to its present location.
     settings: Settings
-    #: The options that cannot serve here, because the directory was copied or moved since.
+    #: The options that are not valid here, because the directory was copied or moved since.
     left_behind: tuple[str, ...] = ()
     #: What `_inode` gave at that start; empty if the release did not record it.
     inode: tuple[int, ...] = ()
@@ -61,7 +61,7 @@ def settings_of(config: Config) -> Settings:
             "force-new-cluster in the directory instead"
         )
     values = dict(vars(with_absolute_paths(config)))
-    # An empty text asks for the default retention, which has no other spelling.
+    # An empty string asks for the default retention, because a Config has no other value for that.
     values["auto_compaction_retention"] = config.auto_compaction_retention or UnsetText()
     settings = {
         field.name: _to_json(values[field.name])
@@ -113,7 +113,7 @@ def protected_settings(files: Files, config: Config) -> Settings:
 
 def _is_copy(files: Files, last: _Record) -> bool:
     """Whether the directory is a copy, even one that has the path of its original."""
-    # Without the device's number, which can change at a reboot.
+    # Compare only the inode numbers, because the device number can change at a reboot.
     return bool(last.inode) and last.inode[1:] != _inode(Path(files.home))[1:]
 
 

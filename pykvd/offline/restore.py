@@ -188,8 +188,9 @@ def restore(
 def usual_bump(target: Target, revision: int, archived: int = 0) -> int:
     """The amount by which a restore of `revision` raises the revision by default.
 
-    The result lies above `archived`, and above the store that a lone member replaces. Several
-    members must all get the same amount, but their old stores may differ.
+    The raised revision lies above `archived`. If the restore replaces the store of a single-member
+    cluster, it also lies above that store's revision. With several members the old stores are
+    ignored: they may differ, and all members must get the same amount.
     """
     from pykvd.offline.last_revision import last_revision  # noqa: PLC0415 - slow to import
 

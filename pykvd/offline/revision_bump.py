@@ -27,9 +27,10 @@ class Bump(NamedTuple):
 
 
 def amount_beyond(used: int, revision: int) -> int:
-    """The amount that takes `revision` above `used`, by at least half of BUMP_REVISION.
+    """Return an amount that raises `revision` above `used` by at least half of BUMP_REVISION.
 
-    It is a round number, so that all members get the same one while an archive grows.
+    The amount is a multiple of BUMP_REVISION, so that members which are restored one after another
+    get the same amount although the archive grows meanwhile.
     """
     return BUMP_REVISION * (1 + (max(0, used - revision) + BUMP_REVISION // 2) // BUMP_REVISION)
 

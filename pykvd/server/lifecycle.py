@@ -228,16 +228,20 @@ class Lifecycle:
         self._renew()
 
     async def _is_unwanted(self) -> bool:
-        """Whether a member that finds itself removed at a start must now begin to stay out."""
+        """Whether a member that finds itself removed at a start must be barred from rejoining."""
         if self._config.remove_dead_after or self._config.leave_on_stop:
             return False
         if (self.member.directory.member / layout.WAS_REMOVED).exists():
-            # An earlier run has decided that, and the operator may have let the member in since.
+            # An earlier run has already handled this removal, and the operator may have allowed the
+            # member to rejoin since.
             return False
         return not (self.member.guard and await self.member.guard.poller.was_displaced())
 
     def _record_removal(self, *, stays_out: bool) -> None:
-        """Record which cluster has removed the member, and if it `stays_out`. Raises OSError."""
+        """Record which cluster has removed the member; `stays_out` also bars it from rejoining.
+
+        Raises OSError.
+        """
         directory = self.member.directory
         if stays_out:
             record_leaving(directory.member)
@@ -286,7 +290,10 @@ class Lifecycle:
 
 
 def _forces_new_cluster(config: Config) -> bool:
-    """Whether this start forces a new cluster, which a flag left from the last start does not."""
+    """Whether this start forces a new cluster.
+
+    --force-new-cluster counts only at the first start that has it, so a forgotten flag is harmless.
+    """
     directory = Path(config.data_dir)
     flag_used = directory / layout.FORCE_FLAG_USED
     is_new_flag = config.force_new_cluster and not os.path.exists(flag_used)

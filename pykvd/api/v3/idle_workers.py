@@ -29,13 +29,14 @@ from pykvd.store.apply.applier import Applier
 from pykvd.store.mvcc.store import Events
 from pykvd.store.watch.watcher import Watcher
 
-#: Seconds that woken workers get to take an item, before twice as many others are woken.
+#: Seconds that woken workers get to take a job. If the job still waits then, twice as many other
+#: workers are woken.
 PATIENCE: Final = 0.1
 
 
 class _Worker(NamedTuple):
     wake: Callable[[Watcher, bytes], None]
-    #: The store's revision when the worker came, or was last woken.
+    #: The store's revision when the worker began to wait, or was last woken.
     revision: int
 
 
@@ -63,7 +64,7 @@ class IdleWorkers:
                 del self._queues[prefix]
 
     def wake_all(self) -> None:
-        """Have all workers read their queues, after changes that are unknown or too many."""
+        """Wake all workers to read their queues, if the changes are unknown or too many to scan."""
         for prefix, workers in list(self._queues.items()):
             self._wake(prefix, b"", self._store.revision, len(workers))
 
@@ -76,10 +77,11 @@ class IdleWorkers:
     def _offer_changed(self) -> None:
         changes, self._changes = self._changes, []
         for revision, events in changes:
-            if not isinstance(events, list):  # a long write
+            if not isinstance(events, list):  # a long write, with too many events to scan
                 self.wake_all()
                 return
-            # A delay ends with two deletions, which must not wake two workers.
+            # The end of an item's delay deletes two keys. Drop duplicates, so that the item wakes
+            # only one worker.
             for key in dict.fromkeys(key for event in events for key in item_keys(event.key)):
                 for prefix in self._queues_of(key):
                     self._offer(prefix, key, revision, 1)

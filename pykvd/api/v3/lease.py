@@ -152,7 +152,7 @@ class LeaseService:
         return response
 
     def _may_list_at_once(self, lease: Lease) -> bool:
-        """Whether this leader's keys of a lease are up to date, and few enough for one step."""
+        """Whether this leader can list a lease's keys in one step: they are few and up to date."""
         return (
             len(lease.keys) <= _LISTED_AT_ONCE
             and sum(map(len, lease.keys)) <= _LISTED_AT_ONCE * ITEM_BYTES

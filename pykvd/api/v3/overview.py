@@ -97,7 +97,8 @@ class OverviewService:
         self._access.require_user(call, "members")
         timeout = MEMBER_TIMEOUT_S
         if call.deadline is not None:
-            # A silent member must not keep the status of the others from a caller with little time.
+            # Wait for at most half of the caller's remaining time, so that the caller gets the
+            # status of the other members even if one does not respond.
             timeout = min(timeout, (call.deadline - asyncio.get_running_loop().time()) / 2)
 
         async def work() -> None:

@@ -105,7 +105,8 @@ class ArchiveWriter:
         if found:
             self.timeline = found.id
         elif timelines or shared:
-            # The number that follows from the cluster's identity is taken.
+            # Another timeline already has the number derived from the cluster's identity, so draw a
+            # random one.
             self.timeline = self._begun._replace(number=self._machine.rng.getrandbits(32))
         else:
             self.timeline = self._begun

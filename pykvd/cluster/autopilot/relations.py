@@ -130,10 +130,10 @@ def _claims_place(own: MemberState, other: MemberState) -> bool:
 def copies(own: MemberState, reports: PeerReports) -> set[str]:
     """Return the identities of clusters that are copies of a cluster which still runs.
 
-    A cluster that has split from this member's cluster is a copy if the original of the reporting
-    member still runs here. A leader here is enough, unless the other cluster may be a successor
-    that has yet to respond. Copies that other members report count too, also if they name this
-    member's own cluster.
+    A cluster that descends from this member's cluster is a copy if the member that reports it also
+    still runs in this cluster. It is also a copy if this cluster has a leader, unless it may be a
+    successor that has yet to respond at its recorded URL. Copies that other members report count
+    too, even if they name this member's own cluster.
     """
     states = [own, *(each for _, each in reports.states)]
     told = {identity for each in states for identity in each.copies}

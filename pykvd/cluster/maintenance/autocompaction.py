@@ -27,8 +27,9 @@ REVISION_INTERVAL = 300.0
 #: revision at each check: ten times an hour, or ten times per retention if that is shorter.
 SAMPLES = 10
 HOUR = 3600.0
-#: A pause between two stored writes adds at most this part of the retention to the age of older
-#: history. The pause may be a jump of the clock, which the stored times cannot show.
+#: A pause between two writes counts as at most this fraction of the retention when the age of older
+#: history is computed. The stored times cannot tell a real pause from a forward jump of the clock,
+#: which must not make history expire early.
 PAUSE_PART = 0.1
 #: Seconds for which the compaction at a start waits for the archive to save the history. After that
 #: the member serves, and compacts in the background.
@@ -138,7 +139,8 @@ class AutoCompactor(PeriodicTask):
                 then = self._time_before(time_ns, age_ns)
             else:
                 then = time_ns - age_ns
-            # If the clock has been set back since `time_ns`, believe the clock that keeps more.
+            # The wall clock may have been set back since `time_ns`. Take the earlier of the two
+            # cutoffs, which keeps more history.
             then = max(0, min(then, now - int(self._retention * 1e9)))
             revision = self._applier.revision_times.revision_at(then, newest, now)
             if revision is None:
@@ -149,7 +151,8 @@ class AutoCompactor(PeriodicTask):
 
     def _time_before(self, time_ns: int, age_ns: int) -> int:
         """Return the stored time that is `age_ns` before `time_ns`, with long pauses cut short."""
-        # Even the times of a store that never pauses are over a second apart.
+        # Even under constant writes the stored times are over a second apart, so a gap of that size
+        # must count in full.
         longest = max(int(PAUSE_PART * self._retention * 1e9), 2 * RESOLUTION_NS)
         stored = chain(self._applier.revision_times.newest_first(), self._old_times.newest_first())
         for written in stored:

@@ -176,7 +176,7 @@ class EventLog:
         return "; ".join((*texts, f"way out: {TWO_CLUSTERS}")) if texts else ""
 
     def expelled(self) -> list[str]:
-        """Name the members that a forced start has removed, and that none has replaced since."""
+        """Name the members that --force-new-cluster removed and that have not been replaced."""
         present = self._membership.members.values()
         names = {each.name for each in present if each.started}
         urls = {url for each in present for url in each.peer_urls}

@@ -130,7 +130,8 @@ class FeatureLevel:
     def _allowed_level(self, announced: list[Announcement | None]) -> int:
         """Return the highest level that members with these announcements allow."""
         supported = min((each.highest for each in announced if each), default=Level.BASE)
-        # A leader that has removed itself is no longer among the members, which may all be newer.
+        # Stay within this member's own highest level. A leader that has removed itself is not in
+        # `announced`, and the remaining members may all run a newer release.
         supported = min(supported, HIGHEST)
         if any(holds_back(each, supported) for each in announced):
             return min(supported, LOWEST)
@@ -162,11 +163,13 @@ class FeatureLevel:
         if raft.role is not Role.LEADER or raft.status().changing:
             return
         if disputed is None and state.level == Level.V0_6 and len(self._members) > 1:
-            # The comparison needs the leases of every member.
+            # The lease comparison reads every member's leases, so wait until all have announced
+            # themselves.
             if all(announced):
                 self.comparison.start()
             return
-        # A store of 0.2.0 lacks the cluster's identity even if the other members' stores have it.
+        # Reuse an identity that any member has announced: a store written by 0.2.0 lacks the
+        # cluster's identity even if the other members' stores have it.
         identity = max(each.identity for each in announced if each) or random_identity(self._rng)
         with suppress(ProposalDropped):
             self._append(pb.LevelRequest(level=level, identity=identity, disputed_leases=disputed))

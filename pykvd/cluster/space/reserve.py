@@ -96,9 +96,9 @@ class Reserve:
                 self._reserved_at = state if await self._reserve(0) else (0, 0)
 
     async def give_back(self) -> None:
-        """Return the store's preallocated blocks that it no longer needs to the disk.
+        """Free the disk blocks that are preallocated for the store's file but no longer needed.
 
-        They were reserved for a larger store, and can be all the room that a full disk has left.
+        They were reserved while the store was larger, and may be the only room left on a full disk.
         """
         async with self._lock:
             needed = self._pages_for(max(0, self._promised - self._wal.written_bytes)) + SPARE_BYTES
@@ -154,7 +154,7 @@ def _allocate(path: Path, size: int) -> bool:
 
 
 def _shrink_allocation(path: Path, size: int) -> None:
-    """Leave only `size` bytes preallocated behind a file's end, if it has clearly more."""
+    """Cut the space preallocated past a file's end to `size`, if over `CREDIT_BYTES` more."""
     with suppress(OSError):
         status = path.stat()
         if status.st_blocks * _BLOCK_BYTES > status.st_size + size + CREDIT_BYTES:

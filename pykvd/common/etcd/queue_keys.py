@@ -11,8 +11,8 @@ from typing import Final
 CLAIMS: Final = b"__claims/"
 DELAYS: Final = b"__delays/"
 FAILED: Final = b"__failed/"
-#: The longest queue prefix whose every beginning counts as a possible namespace. The work for an
-#: item grows with the square of this length.
+#: The length up to which each leading part of a queue's prefix is tried as a client's namespace.
+#: The work for an item grows with the square of this length.
 PREFIX_MAX: Final = 512
 #: The watch filters of idle workers (docs/reference/extensions.md); etcd ignores them. Workers of
 #: 0.15.0 use the first on `NAME/`, and later ones the second on `NAME#/`.
@@ -53,7 +53,10 @@ def nested_folder(name: bytes) -> bytes:
 
 
 def item_keys(key: bytes) -> list[bytes]:
-    """Return the keys of the items that a change of `key` may free: its own, and those it hides."""
+    """Return the keys of the items that a change of `key` may make available to workers.
+
+    These are `key` itself and, if `key` is a claim or a delay, the item that it hides.
+    """
     if b"__" not in key:
         return [key]
     marks = _HIDING.finditer(key, 0, PREFIX_MAX + len(CLAIMS))

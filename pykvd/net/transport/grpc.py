@@ -33,7 +33,10 @@ _REMEMBERED_TIMEOUTS: Final = 4096
 """Parsed timeouts to cache: calls with the same deadline mostly send one of a few hundred."""
 _GZIP_WINDOW_BITS: Final = 16 + zlib.MAX_WBITS
 _MAX_GZIP_MEMBERS: Final = 64
-"""Each member costs a copy of the rest of its message, so thousands would block the loop."""
+"""The most gzip members (concatenated streams) in one message.
+
+Each costs a copy of the rest of the message, so thousands would block the event loop.
+"""
 _RESERVED: Final = frozenset({"te", "content-type"})
 
 

@@ -49,7 +49,10 @@ async def check_archive(
 
 
 def _refusal(archive: Archive, cluster_ids: set[int], config: Config) -> str:
-    """Return the error for a server with these ids; empty if the archive has no keys of it."""
+    """Return why an empty server must not start; empty if it has lost no archived keys.
+
+    `cluster_ids` are the ids under which the archive may know this server.
+    """
     catalog = archive.catalog()
     succession = catalog.succession
     lost = [

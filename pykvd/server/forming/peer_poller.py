@@ -121,7 +121,7 @@ class PeerPoller:
         return self._contacts.reports(seconds)
 
     async def ask_if_due(self) -> None:
-        """Forget outdated reports, and poll unless all is calm; call it every `INTERVAL`."""
+        """Forget outdated reports, and poll the peers if that is due; call it every `INTERVAL`."""
         self._contacts.expire(self._now())
         if not (self._local.leader and self.has_asked) or self._is_due():
             await self.ask()
@@ -162,7 +162,7 @@ class PeerPoller:
         return [url for each in others for url in each.peer_urls]
 
     def _absent_urls(self) -> list[str]:
-        """Return the URLs of unconnected members, of which one may have forced a new cluster."""
+        """Return the URLs of members without a connection; one may have run --force-new-cluster."""
         others = (e for e in self._local.membership.in_order() if e.id != self._local.member_id)
         absent = (each for each in others if self._peers.connected_since(each.id) is None)
         return [url for each in absent for url in each.peer_urls]

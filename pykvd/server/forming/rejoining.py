@@ -54,9 +54,10 @@ async def stay_out(directory: Directory) -> None:
 
 
 def move_aside(directory: Directory, owner: owners.Owner | None = None) -> tuple[Path, Path]:
-    """Rename the member's directory, and its log if that is elsewhere, to the returned paths.
+    """Rename the member's directory, and its log if that is elsewhere; return the new paths.
 
-    A tool names the `owner` of what this creates. Raises DataDirLockedError if either is in use.
+    What this creates belongs to `owner`, which an offline tool passes. Raises DataDirLockedError if
+    either directory is in use.
     """
     pinned_paths.verify(directory.member.parent)
     pinned_paths.verify(directory.wal)

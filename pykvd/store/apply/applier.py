@@ -403,7 +403,8 @@ class Applier:
             return None
         if store.gaps.all:
             for op in ranges_of(request.success + request.failure):
-                # Only `read_in_steps` refuses a revision that a restore has skipped.
+                # Leave a read of a revision that a restore has skipped to `read_in_steps`, which
+                # alone has the check that refuses it.
                 if store.gaps.end_of(op.revision):
                     return None
         if txn.is_small(store, request):

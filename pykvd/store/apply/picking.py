@@ -40,7 +40,7 @@ SHORT = 16
 #: taken as an item. The first key alone is not enough, because other requests in flight may take
 #: many items first.
 LOOKAHEAD: Final = 128
-#: A queue whose free items are kept sorted has a weight, which estimates its memory: this number,
+#: The *weight* of a queue whose free items are kept sorted estimates its memory. It is this base,
 #: plus one for each item, each byte of the template's prefixes, and each further prefix.
 QUEUE_WEIGHT = 64
 #: Limits the memory of the queues that are kept sorted: their total weight (about one per item) is

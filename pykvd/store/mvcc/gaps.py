@@ -30,7 +30,7 @@ from pykvd.store.mvcc.record import (
     parse,
 )
 
-#: The least amount by which a marker can raise the revision, so that S+1 is in the gap.
+#: The smallest R - S (see the module's docstring) for which S+1 lies in the gap.
 SMALLEST_BUMP = 4
 _REVISION_DIGITS = 19
 
@@ -84,7 +84,7 @@ class Gaps:
 
 def marker_key(restored: int) -> bytes:
     """Return the key of the marker that is deleted at the revision `restored`."""
-    # The revision in its name keeps this marker apart from earlier ones, and sorts them by age.
+    # The revision in the key makes each marker unique, and sorts the markers by age.
     return RESTORE_MARKER + str(restored).zfill(_REVISION_DIGITS).encode()
 
 

@@ -6,7 +6,8 @@ from itertools import pairwise
 
 from sortedcontainers import SortedList
 
-#: Rebuilding a sublist takes about as long as adding or removing one in so many of its keys singly.
+#: Rebuilding a sublist of n keys takes about as long as n / _SPLICED_SHARE single insertions or
+#: removals.
 _SPLICED_SHARE = 32
 
 

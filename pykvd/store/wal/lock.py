@@ -60,7 +60,8 @@ class DataDirLock(_Lock):
     def __init__(self, data_dir: Path, owner: owners.Owner | None = None) -> None:
         """Lock the data directory, creating it (mode 0700) if need be.
 
-        A tool names the `owner` of a new file. Raises `DataDirLockedError`, `OSError`.
+        A new lock file belongs to `owner`, which an offline tool passes. Raises
+        `DataDirLockedError`, `OSError`.
         """
         durable.make_directory(data_dir, 0o700)
         path = data_dir / layout.LOCK
