@@ -236,7 +236,8 @@ def _password(file: Path) -> str:
         raise CommandError(opening(error)) from None
     if not password:
         raise CommandError(f"{file} is empty: delete it, or write a password into it")
-    # A user would not type these characters, and could then not log in.
+    # Refuse invisible characters: a user who types the password would leave them out, and could not
+    # log in.
     if password != password.strip() or not password.isprintable():
         raise CommandError(
             f"{file} must have only the password: one line of visible characters in UTF-8, "

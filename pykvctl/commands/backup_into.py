@@ -58,8 +58,9 @@ class WriteBack:
     ) -> None:
         """Connect to the cluster at the endpoints `into`, and note its revision.
 
-        An existing key that only begins like one of `folders`, as /app-prod/ begins like /app, and
-        is below none of them, is left alone. Only `prune` deletes the keys that the archive lacks.
+        An existing key is left alone if it lies below none of `folders` and only shares a prefix
+        with one, as /app-prod/ does with /app. Only `prune` deletes the keys that the archive
+        lacks.
         """
         self._folders = folders
         self._neighbour = b""

@@ -168,7 +168,7 @@ def _run(
 ) -> None:
     """Carry out a revert, printing each changed key once it is written, and then a summary.
 
-    `spell` returns the command line of another revert.
+    `spell` formats the command line of a revert, for the hint on how to take this one back.
     """
 
     def take_back() -> str | None:

@@ -105,8 +105,8 @@ def _probe(
     if not member.clientURLs:
         return f"{name} ({visible(', '.join(member.peerURLs))}) was never started"
     reasons = []
-    # Ask the list's source over the open connection: that is faster, and from behind a tunnel or
-    # NAT its advertised URL leads nowhere.
+    # Ask the member that sent the member list over the open connection. That is faster, and works
+    # through a tunnel or NAT, where the member's advertised URL is unreachable.
     is_source = listed.header.member_id == member.ID
     for endpoint in client.endpoints if is_source else endpoints_of(client, listed, member):
         try:

@@ -36,9 +36,9 @@ def check_bounded(prefix: str) -> None:
 
 
 def check_whole_name(prefix: str, harm: str) -> None:
-    """Refuse a prefix that ends within a name, as `/app` does in `/app-other/`.
+    """Refuse a prefix such as `/app`, which would also match the keys of `/app-other/`.
 
-    `harm` begins the error; its two `{}` become the prefix and such a longer name.
+    `harm` is the start of the error message; its two `{}` become the prefix and such a longer name.
     """
     if ends_within_name(os.fsencode(prefix)):
         raise BadArgumentsError(

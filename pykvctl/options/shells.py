@@ -14,7 +14,8 @@ from pykvctl.options.completing import DIRECTORIES, FILES, Candidate
 from pykvctl.options.global_flags import COMPLETION_VARIABLE
 
 _PATH_TYPES = {FILES: "file", DIRECTORIES: "dir"}
-#: Bash makes a word of each run of these characters, and replaces only what follows the last.
+#: Bash splits the command line at each run of these characters, and makes the run a word of its
+#: own. A completion replaces only the text after the last run.
 _BREAK = re.compile("[=:]+")
 
 
@@ -30,7 +31,8 @@ def script_for(shell: ShellComplete) -> str:
     # Also complete the path in `--flag=path`.
     script = script.replace("_path_files", "compset -P '--*='; _path_files")
     script = script.replace("__fish_complete_path $metadata[2]", "complete -C\"'' $metadata[2]\"")
-    # If zsh loads the script from its function path, the second Tab would do nothing.
+    # Register the completion function when zsh autoloads the script from `fpath`. Otherwise the
+    # second Tab would do nothing.
     loaded = "== loadautofunc ]]; then"
     return script.replace(loaded, f"{loaded} compdef {shell.func_name} pykvctl")
 

@@ -105,9 +105,9 @@ class Inspection:
         return None
 
     def _is_second_name(self, host: str, first: str) -> bool:
-        """Whether `host` seems to lead to the machine at `first`, whose ETCD_NAME it has.
+        """Whether `host`, which has the same ETCD_NAME as `first`, seems to be the same machine.
 
-        That name alone proves nothing: a machine keeps it when it moves to another address.
+        The ETCD_NAME alone proves nothing: a machine keeps it when it moves to another address.
         """
         is_same = self.is_same_machine(host, first)
         # A member that still serves at its first name has not moved.

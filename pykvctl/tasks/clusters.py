@@ -108,8 +108,8 @@ async def oldest_revision(client: AsyncClient, low: int, high: int) -> int:
 
     if await is_readable(low):
         return low
-    # The search needs readable revisions to follow unreadable ones, so end it before any revisions
-    # that a restore has skipped.
+    # The binary search assumes that all revisions after a readable one are readable. Revisions that
+    # a restore has skipped are not, so end the search before them.
     for restore in await client._runner.run(restores(client._engine, b"", None)):
         if await is_readable(restore.backup_revision):
             high = min(high, restore.backup_revision)

@@ -112,7 +112,8 @@ class Import:
         #: Keys that another client wrote after the first comparison, and the import then replaced.
         self.overwritten: list[bytes] = []
         self._first_revision = 0
-        #: Whether no batch has met keys of the store yet, as in the import of a new prefix.
+        #: Whether the store has had no keys in the range of any batch so far, as in the import of a
+        #: new prefix.
         self._is_new = True
 
     def write(self, compare: Compare, prefix: bytes) -> Iterator[Difference]:

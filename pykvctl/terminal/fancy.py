@@ -113,7 +113,7 @@ def status_line(stream: BinaryIO) -> Iterator[Callable[[str], None]]:
     column = TextColumn("{task.description}", markup=False, table_column=Column(no_wrap=False))
     with suppress(OSError), console_on(stream) as console:
         # Drawing erases the cursor's row, where another program may have left an unfinished line.
-        # A row of blanks wraps to a fresh row in that case.
+        # Printing a full row of blanks first moves the cursor to a fresh row in that case.
         console.out(" " * console.width, end="")
         with Progress(
             column,

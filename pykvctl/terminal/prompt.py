@@ -22,7 +22,7 @@ def user_text(data: bytes, source: object) -> str:
 
 
 def input_text(line: bytes) -> str:
-    """The text of one line of standard input, which cannot be cut into lines if it is UTF-16."""
+    """Decode one line of standard input; refuse UTF-16, which cannot be split at newline bytes."""
     if line.startswith((BOM_UTF16_BE, BOM_UTF16_LE)):
         raise CommandError(f"standard input {_NOT_UTF8}")
     return text_of(line)
