@@ -131,7 +131,7 @@ class Claiming(Queueing):
     def check_fate(self, value, item, keys):
         require(len(keys) == 1, f"{value} was put {len(keys)} times")
         is_dead = any(id_of(kv) == id_of(keys[0]) for kv in self._dead_letters())
-        require(item.is_done or is_dead, f"{value} is gone, but neither finished nor a dead letter")
+        require(item.finished_by or is_dead, f"{value} is gone, but neither finished nor a dead letter")
         has_used_all = self._attempts and len(self.runs_of(keys[0])) >= self._attempts
         require(has_used_all or not is_dead, f"{value} is a dead letter too early")
 
@@ -175,7 +175,7 @@ class _Job:
                 self._gives_back = True
                 await actor.do(self._claim.give_back)
             case _:
-                self.item.is_done = True
+                self.item.finished_by.append(self)
 
     async def _check_guard(self):
         """The guard holds while this worker has the job, unless it has stopped renewing."""
@@ -207,7 +207,9 @@ class _Job:
             return True
         worker = scenario.worker_of(mine, mine.mod_revision)
         is_edited = scenario.is_edited(self._kv) or worker.key in scenario.edited
-        return worker.lease in self._history.expired or is_edited
+        # The success of a claim that was lost still removes the job, also from its next taker.
+        is_overtaken = any(each is not self and each.was_lost for each in self.item.finished_by)
+        return worker.lease in self._history.expired or is_edited or is_overtaken
 
     def check_end(self):
         """After a block that has ended without an error."""

@@ -54,7 +54,8 @@ class Item:
     """The actors that it was delivered to."""
     tries: int = 0
     """Its deliveries under `attempts` that were not given back."""
-    is_done: bool = False
+    finished_by: list = field(default_factory=list)
+    """The claims whose block has succeeded."""
     key: bytes = b""
     """What its producer was told."""
     may_be_removed: bool = False
