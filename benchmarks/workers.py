@@ -80,7 +80,9 @@ def _work_in_tasks(address: str, seconds: float, done: "c_longlong") -> None:
 def _actor(address: str, job: Callable[[str], None]) -> "dramatiq.Actor[[str], None]":
     connections = redis.Redis(unix_socket_path=address, max_connections=10 * SLOTS)
     broker = RedisBroker(client=connections)  # type: ignore[no-untyped-call]
-    return dramatiq.actor(job, actor_name="job", broker=broker)
+    return dramatiq.Actor(
+        job, broker=broker, actor_name="job", queue_name="default", priority=0, options={}
+    )
 
 
 def _work_with_dramatiq(address: str, seconds: float, done: "c_longlong") -> None:

@@ -33,7 +33,7 @@ class Workers:
         self._folder = folder
         self._stack = stack
         self._logs = {}
-        self._environment = os.environ | {"PYKVD_URL": url}
+        self._environment = os.environ | ({"PYKVD_URL": url} if url else {})
 
     def start(self, example, old="", new=""):
         """Run an example, in which a user has replaced `old` by `new`."""

@@ -131,7 +131,9 @@ class Claiming(Queueing):
     def check_fate(self, value, item, keys):
         require(len(keys) == 1, f"{value} was put {len(keys)} times")
         is_dead = any(id_of(kv) == id_of(keys[0]) for kv in self._dead_letters())
-        require(item.finished_by or is_dead, f"{value} is gone, but neither finished nor a dead letter")
+        require(
+            item.finished_by or is_dead, f"{value} is gone, but neither finished nor a dead letter"
+        )
         has_used_all = self._attempts and len(self.runs_of(keys[0])) >= self._attempts
         require(has_used_all or not is_dead, f"{value} is a dead letter too early")
 
