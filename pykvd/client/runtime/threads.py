@@ -8,6 +8,7 @@ watch stream.
 from __future__ import annotations
 
 import _thread
+import atexit
 import contextvars
 import os
 import sys
@@ -28,6 +29,11 @@ WAKE = 0.25
 SPARE = 0.02
 """Seconds that a job's thread waits for more work, so that a loop of jobs starts few."""
 
+EXIT_WAIT = 0.5
+"""The most seconds that Python's exit waits for started threads to begin."""
+
+#: The jobs, by `id()`, whose real thread is started but has not run yet, each with its process.
+_starting: dict[int, int] = {}
 _real_threads: set[int] = set()
 _spares: list[_Spare] = []
 #: The function as it was before any later monkey-patching.
@@ -112,7 +118,10 @@ class Job(Generic[T]):
         """Start the job in another thread; False if none can start, as when Python exits."""
         run = partial(contextvars.copy_context().run, self._run)
         if not _is_patched():
-            return _start_or_reuse(partial(_as_real, run))
+            _starting[id(self)] = os.getpid()
+            if not (is_started := _start_or_reuse(partial(_as_real, run))):
+                del _starting[id(self)]
+            return is_started
         if in_greenlet():
             return _start(run)
         # A greenlet would stand still whenever this real thread blocks, and end with it.
@@ -127,7 +136,11 @@ class Job(Generic[T]):
             return
         if sys.is_finalizing():  # `Thread.start` would wait for ever
             raise RuntimeError("can't start new thread")
-        make_thread(partial(contextvars.copy_context().run, self._run), name).start()
+        try:
+            _starting[id(self)] = os.getpid()
+            make_thread(partial(contextvars.copy_context().run, self._run), name).start()
+        finally:
+            _starting.pop(id(self), None)
 
     def run(self, deadline: float | None = None, undo: Callable[[], None] = lambda: None) -> T:
         """Start the job, wait for it, and return its result.
@@ -164,6 +177,7 @@ class Job(Generic[T]):
         return False
 
     def _run(self) -> None:
+        _starting.pop(id(self), None)
         self._ident = threading.get_ident()
         try:
             self._call()
@@ -178,6 +192,14 @@ class Job(Generic[T]):
             if self._failures is None:
                 raise
             self._failures.append(failure)
+
+
+@atexit.register
+def _let_threads_begin() -> None:
+    """Early Python 3.11 crashes if a started thread first runs while the interpreter ends."""
+    deadline = clocks.monotonic() + EXIT_WAIT
+    while os.getpid() in _starting.copy().values() and clocks.monotonic() < deadline:
+        threading.Event().wait(0.001)  # not `time.sleep`, which programs' tests patch
 
 
 def _as_real(run: Callable[[], None]) -> None:
