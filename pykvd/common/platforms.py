@@ -15,6 +15,7 @@ import select
 import stat
 import sys
 from contextlib import contextmanager
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -25,7 +26,10 @@ if TYPE_CHECKING:
 WINDOWS: Final = sys.platform == "win32"
 if not WINDOWS:
     import fcntl
-    from posix import fstat as _fstat  # the tests of an application may patch `os.fstat`
+    import posix
+
+    # An application's tests may patch `os.fstat`, and pyfakefs replaces each bare reference to it.
+    _fstat = partial(posix.fstat)
 
 #: `os.urandom`, taken from the C module so that a program's tests cannot mock it. With a mock, all
 #: writes would get the same random ID, by which the server recognizes retries.

@@ -137,6 +137,8 @@ def test_a_server_that_has_lost_its_data_does_not_start_beside_its_backups(run, 
 def test_closing_a_server_says_if_its_last_writes_could_not_be_backed_up(name, path):
     (place := path.with_name("archive")).touch()
     run, options = ENTRANCES[name], {"backup_to": str(place)}
+    with run(path, {}) as (db, _):  # a server without data would not start beside that archive
+        db.put("k", "earlier")
     said = "may lack the last changes of .*app.pykvd: list .*not a directory"
     if name == "open":
         with pytest.raises(pykvd.backup.ArchiveError, match=said), run(path, options) as (db, _):

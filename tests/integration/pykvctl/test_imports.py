@@ -22,11 +22,11 @@ OURS = {
         pool recent retry steps
     """,
     "pykvd.client.inputs": "arguments requests",
-    "pykvd.client.runtime": "endings finalizers forking log threads",
+    "pykvd.client.runtime": "endings finalizers forking log threads timer",
     "pykvd.client.services": "cancellation",
     "pykvd.client.sync": "deferring runner",
     "pykvd.client.wire": "blocking endpoint limits proxy reasons reconnecting shared",
-    "pykvd.common": "clocks hints lazy platforms status terminals version",
+    "pykvd.common": "clocks forks hints lazy platforms status terminals version weak",
     "pykvd.common.etcd": "keyrange methods",
     "pykvd.common.files": "directories layout",
     "pykvd.common.flags": "commands values",
