@@ -76,7 +76,7 @@ class Attempt:
     count: int
     """The attempts at this period, including this one."""
     pause: float
-    """The seconds of the latest pause in this period; 0 until an attempt has raised."""
+    """The latest delay before a retry in this period, in seconds; 0 until an attempt has raised."""
     retry_at: datetime
     """The earliest time of a further attempt; `period_end` if there will be none."""
     period_end: datetime

@@ -11,11 +11,11 @@ from typing import Final
 CLAIMS: Final = b"__claims/"
 DELAYS: Final = b"__delays/"
 FAILED: Final = b"__failed/"
-#: The length up to which each leading part of a queue's prefix is tried as a client's namespace.
-#: The work for an item grows with the square of this length.
+#: A queue's prefix may begin with a client's namespace. A member cannot know where that ends, so it
+#: tries every length up to this one. The work for an item grows with the square of this length.
 PREFIX_MAX: Final = 512
-#: The watch filters of idle workers (docs/reference/extensions.md); etcd ignores them. Workers of
-#: 0.15.0 use the first on `NAME/`, and later ones the second on `NAME#/`.
+#: With one of these watch filters, an idle worker gets an event only when there is work for it;
+#: etcd ignores them. Workers of 0.15.0 use the first on `NAME/`, later ones the second on `NAME#/`.
 FREE_ITEMS: Final = 100
 QUEUE_WORK: Final = 101
 
