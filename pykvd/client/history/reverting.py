@@ -37,7 +37,7 @@ from pykvd.common.etcd.keyrange import ends_within_name
 from pykvd.common.gotext.quoting import quote
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
@@ -90,7 +90,7 @@ def revert(
         raise
     if dry_run and job.neighbours.count and not any_prefix:
         warn_caller(job.neighbours.explain("any_prefix=True"), may_raise=False)
-    if text := "\n".join(job.shortfalls("--endpoints=...")):
+    if text := "\n".join(job.shortfalls(to_fill_in=["--endpoints=..."])):
         warn_caller(text, may_raise=False)
     return job.result()
 
@@ -319,10 +319,11 @@ class Revert:
             freed_early=self._freed,
         )
 
-    def shortfalls(self, *flags: str) -> Iterator[str]:
+    def shortfalls(self, *flags: str, to_fill_in: Sequence[str] = ()) -> Iterator[str]:
         """Yield warnings about what the revert could not restore.
 
-        `flags` are added to the commands that the warnings suggest.
+        The suggested commands get `flags`, which name store and namespace, and `to_fill_in`, the
+        flags whose values the reader must supply.
         """
         if not (self.total or self._counts["-"]):
             yield f"revision {self._revision} had no keys under {quote(self._prefix)}"
@@ -344,7 +345,7 @@ class Revert:
             yield (
                 f"keys with a TTL or lease are not reverted: {done.leased_changed} changed and "
                 f"{done.leased_missing} missing, such as {quote(self._first_damaged)}; "
-                + repair_of_leased(prefix, self._revision, *flags)
+                + repair_of_leased(prefix, self._revision, *flags, *to_fill_in)
             )
 
     def how_to_go_on(self, spell: Callable[..., str]) -> str:
