@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from typing import TYPE_CHECKING, Final
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from pykvd.client.inputs import arguments
 from pykvd.common.gotext.durations import format_as_typed, from_timedelta
@@ -113,6 +112,8 @@ def _checked_zone(tz: object) -> tzinfo:
     name = getattr(tz, "zone", None)
     if not (hasattr(tz, "localize") and name) or name == "UTC":
         return tz
+    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError  # noqa: PLC0415 - a Python may lack it
+
     try:
         return ZoneInfo(name)
     except ZoneInfoNotFoundError:
@@ -120,8 +121,8 @@ def _checked_zone(tz: object) -> tzinfo:
 
 
 def _name_of(tz: tzinfo) -> str:
-    if isinstance(tz, ZoneInfo) and tz.key:
-        return tz.key
+    if isinstance(key := getattr(tz, "key", None), str) and key:  # the name of a ZoneInfo
+        return key
     # The text of other zones may contain a path or a memory address, so name their offsets.
     offsets = (datetime(2025, month, 1, tzinfo=tz).utcoffset() for month in (1, 7))
     return "/".join(dict.fromkeys(str(timezone(each or timedelta())) for each in offsets))

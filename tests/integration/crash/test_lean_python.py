@@ -60,9 +60,10 @@ def test_worker_processes_do_not_repeat_the_missing_c_extension_warning(tmp_path
 
 def test_all_modules_except_salvage_and_settings_import_without_optional_python_modules():
     code = """import pkgutil, pykvd, pykvctl
+with_pydantic = ("settings.fields", "settings.live", "settings.model")
 for package in (pykvd, pykvctl):
     for each in pkgutil.walk_packages(package.__path__, package.__name__ + "."):
-        if not each.name.endswith(("__main__", "salvage", "settings.live", "settings.model")):
+        if not each.name.endswith(("__main__", "salvage", *with_pydantic)):
             __import__(each.name)
 pykvd.client.TLS().context"""
     ended = subprocess.run(python(code), capture_output=True, text=True, check=False)
