@@ -171,11 +171,15 @@ class Naming(_Workers):
         for state in self.history.since(1, jobs):
             names = [kv.value[:1] for kv in state]
             require(len(names) == len(set(names)), f"a name has two jobs: {state}")
-        values = [kv.value for _, kv, _ in self.history if kv.key.startswith(jobs) and kv.value]
+        puts = [kv for _, kv, _ in self.history if kv.key.startswith(jobs) and kv.value]
+        values = [kv.value for kv in puts]
         for name in (b"a", b"b"):
             written = [each for each in values if each.startswith(name)]
             # `progress` repeats a value, but must never bring back an earlier one.
             last = list(dict.fromkeys(written))[-1:]
             require(written[-1:] == last, f"progress has overwritten a new job: {written}")
             require(self._done >= set(last), f"{last} is put, and never handled")
+        # A later job of the same name must not hide the loss of an earlier job's last value.
+        lost = set({kv.key: kv.value for kv in puts}.values()) - self._done
+        require(not lost, f"{sorted(lost)} is put, and never handled")
         await super().conclude()
