@@ -25,7 +25,7 @@ def test_the_documentation_site_builds_with_its_reference_pages_links_and_anchor
     site: Path,
 ) -> None:
     assert "serve_cluster" in (site / "reference" / "embedding.html").read_text()
-    assert 'href="compatibility.html#file-formats"' in (site / "changelog.html").read_text()
+    assert 'href="installing.html#pinning-a-release"' in (site / "changelog.html").read_text()
     assert '<span class="flag">--endpoints</span>' in (site / "cli.html").read_text()
     assert 'id="failover"' in (site / "operating.html").read_text()
 
