@@ -6,6 +6,7 @@ number of the format, then `SLOTS` revisions.
 
 from __future__ import annotations
 
+import atexit
 import fcntl
 import mmap
 import os
@@ -17,7 +18,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from pykvd.common import formats
+from pykvd.common.platforms import after_fork
 from pykvd.common.seccomp import memory_file
+from pykvd.common.weak import WeakValues
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -38,9 +41,12 @@ _SEAL_SIZE: Final = 7
 _WHOLE_FILE: Final = struct.pack("hhqqi4x", fcntl.F_RDLCK, os.SEEK_SET, 0, 0, 0)
 _LOCKED: Final = struct.pack("hhqq", fcntl.F_WRLCK, os.SEEK_SET, 0, _BYTES)
 
-#: The mappings of change tables that a fork has inherited. They are kept open: the fork may have
-#: closed their descriptors, and given the numbers to other files.
-_inherited: list[mmap.mmap] = []
+_mappings: WeakValues[int, mmap.mmap] = WeakValues()
+#: The mappings that a fork has inherited, and all that are left when Python exits. They are kept
+#: open: the program may have closed their descriptors, and given the numbers to other files.
+_kept: list[mmap.mmap] = []
+# The hook only holds the list: Python frees fork hooks after all modules, and so after their files.
+after_fork(_kept.__len__)
 
 
 class ChangeTable:
@@ -62,6 +68,7 @@ class ChangeTable:
         except (OSError, ValueError):
             os.close(descriptor)
             raise
+        _mappings[id(memory)] = memory
         self._finalizer = weakref.finalize(self, _release, descriptor, memory, os.getpid())
         self._finalizer.atexit = False
         self.slots = memoryview(memory).cast("q")[1:]
@@ -138,4 +145,10 @@ def _release(descriptor: int, memory: mmap.mmap, owner: int) -> None:
     if os.getpid() == owner:
         os.close(descriptor)
     else:
-        _inherited.append(memory)
+        _kept.append(memory)
+
+
+@atexit.register
+def _keep_mappings() -> None:
+    """While Python exits, it frees tables without `_release`, and before it flushes some files."""
+    _kept.extend(_mappings.values())

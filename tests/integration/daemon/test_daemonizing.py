@@ -28,6 +28,7 @@ USES = {
     "none": "",
     "calls": "with db.lock('lock'): db.put('k', 'after'); assert db.get_text('k') == 'after'",
     "close": "db.close()",
+    "files in a module": "os.files = files",
     "collection": "del db; gc.collect()",
     "calls and collection": "db.put('k', 'after'); db.close(); del db; gc.collect()",
 }
