@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import pykvd
-from tests.harness.releases import LAST, REPOSITORY, released
+from tests.harness.releases import LAST, RELEASES, REPOSITORY, released
 from tests.integration.docs import running
 from tests.integration.docs.running import check_commands, check_program, check_test_files
 from tests.integration.docs.samples import commands, has_tests, program
@@ -32,20 +32,38 @@ def run_samples(page: Path, folders: pytest.TempPathFactory) -> None:
                 check(page, folders.mktemp("sample"), server)
 
 
+def page_names() -> list[str]:
+    """The last release's pages; only the README where git lacks it, so that `released` skips."""
+    command = ["git", "-C", str(REPOSITORY), "ls-tree", "--name-only", RELEASES[LAST], "docs/"]
+    try:
+        names = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
+    except (OSError, subprocess.CalledProcessError):
+        names = []
+    return ["README.md", *(name for name in names if name.endswith(".md"))]
+
+
+PAGES = page_names()
+
+
+@pytest.fixture(scope="module")
+def manual(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("manual")
+    released(LAST, folder, paths=["README.md", "docs"])
+    return folder
+
+
+def test_the_last_releases_pages_have_programs_and_include_those_that_the_changelog_names(manual):
+    assert sum(bool(program(manual / name)) for name in PAGES) >= 5
+    assert named_by_the_changelog() <= set(PAGES)
+
+
+@pytest.mark.parametrize("name", PAGES)
 def test_the_last_releases_samples_work_except_those_that_the_changelog_names(
-    tmp_path, tmp_path_factory, monkeypatch
+    manual, name, tmp_path_factory, monkeypatch
 ):
-    released(LAST, tmp_path, paths=["README.md", "docs"])
-    pages = [tmp_path / "README.md", *sorted(tmp_path.glob("docs/*.md"))]
-    assert sum(bool(program(page)) for page in pages) >= 5
-    named, usual_timeout = named_by_the_changelog(), running.TIMEOUT_S
-    failures = {}
-    for page in pages:
-        name = str(page.relative_to(tmp_path))
-        timeout = BROKEN_TIMEOUT_S if name in named else usual_timeout
-        monkeypatch.setattr(running, "TIMEOUT_S", timeout)
-        try:
-            run_samples(page, tmp_path_factory)
-        except (AssertionError, subprocess.TimeoutExpired) as error:
-            failures[name] = str(error)
-    assert failures.keys() == named, "\n\n".join(failures.values())
+    if name in named_by_the_changelog():
+        monkeypatch.setattr(running, "TIMEOUT_S", BROKEN_TIMEOUT_S)
+        with pytest.raises((AssertionError, subprocess.TimeoutExpired)):
+            run_samples(manual / name, tmp_path_factory)
+    else:
+        run_samples(manual / name, tmp_path_factory)
