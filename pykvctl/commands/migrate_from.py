@@ -1,6 +1,5 @@
 """migrate-from: copy a cluster to another one while it is in use."""
 
-import asyncio
 import json
 import os
 from contextlib import AsyncExitStack, suppress
@@ -18,7 +17,7 @@ from pykvctl.options.global_flags import GlobalFlags
 from pykvctl.options.new_member import ALONE, new_member
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
-from pykvctl.terminal.interrupts import interruptible
+from pykvctl.terminal.interrupts import interruptible, run_interruptibly
 from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.common.etcd.methods import RANGE, STATUS
 from pykvd.common.etcd.quota import SHORT
@@ -101,7 +100,7 @@ def migrate_from(
             _tell_of_members(session, member["initial_cluster"])
             session.streams.line(f"restored to {data_dir}: start the server on it now")
         moving = _move(session, source, max_txn_ops, until_level=until_level, finish=finish)
-        if asyncio.run(moving):
+        if run_interruptibly(moving):
             raise KeyboardInterrupt
 
 
@@ -131,7 +130,7 @@ def _restore(session: Session, source: Client, data_dir: Path, member: dict[str,
             "way out: to resume the migration that made it, run this command without --data-dir; "
             "to begin a new one, name a new directory"
         )
-    asyncio.run(_check_destination(session, source))
+    run_interruptibly(_check_destination(session, source))
     try:
         durable.make_directory(data_dir.parent)
         with durable.scratch(data_dir) as near:
@@ -188,7 +187,7 @@ async def _check_destination(session: Session, source: Client) -> None:
     async with _asynchronous(_anonymous(session)) as anonymous:
         if not await responds(anonymous, _FIRST_RESPONSE_S):
             return
-    async with source.asynchronous() as old, session.client.asynchronous() as new:
+    async with source.asynchronous() as old, _logged_in(session).asynchronous() as new:
         # Ignore failures here: the migration runs this check again, and reports them then.
         with suppress(EtcdError):
             await check_distinct(old, new)
@@ -198,6 +197,12 @@ def _anonymous(session: Session) -> Client:
     """Return a client of the destination that does not log in, for use while it may be down."""
     flags = session.flags._replace(user="", password="")
     return session.connect(session.endpoints, flags, prompt="")
+
+
+def _logged_in(session: Session) -> Client:
+    """Return the client of the destination; Ctrl-C interrupts the prompt for its password."""
+    with interruptible():
+        return session.client
 
 
 def _asynchronous(client: Client) -> "AsyncClient":
@@ -228,7 +233,7 @@ async def _move(
             await revision_of(old)
             async with _asynchronous(_anonymous(session)) as awaited:
                 was_running = await await_destination(awaited, session.streams.line)
-            new = await clients.enter_async_context(_asynchronous(session.client))
+            new = await clients.enter_async_context(_asynchronous(_logged_in(session)))
             await _warn_of_quota(session, new)
             migration = Migration(
                 source=old,

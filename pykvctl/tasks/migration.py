@@ -65,7 +65,7 @@ async def await_destination(client: AsyncClient, tell: Tell) -> bool:
         # Poll, because the destination is another process and offers no event to wait for.
         while not await responds(client):  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
-    except (asyncio.CancelledError, KeyboardInterrupt):
+    except asyncio.CancelledError:
         tell(_NOT_COMPARED)
         raise
     return False

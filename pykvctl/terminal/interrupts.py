@@ -5,10 +5,11 @@ must not interrupt the cleaning up after the first.
 """
 
 import signal
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+import sys
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from types import FrameType
-from typing import NoReturn
+from typing import NoReturn, TypeVar
 
 #: A signal that comes just before the main thread blocks on a lock does not wake it, so
 #: interruptible waits poll at this interval.
@@ -16,6 +17,7 @@ SIGNAL_POLL_S = 0.5
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 _Handler = Callable[[int, FrameType | None], object]
+_T = TypeVar("_T")
 
 
 # The signal that was deferred by an `uninterrupted()` block, or 0. An `interruptible()` block
@@ -74,10 +76,57 @@ def interruptible() -> Iterator[None]:
 
     A signal that came in the enclosing `uninterrupted` block raises it at once.
     """
-    with _handled(_interrupt):
+    with _handled(_interrupt), _rearming():
         if take_early():
             raise KeyboardInterrupt
         yield
+
+
+@contextmanager
+def _rearming() -> Iterator[None]:
+    """Obey the next signal if a KeyboardInterrupt is raised in a finalizer, which discards it."""
+    report = sys.unraisablehook
+
+    def rearm(discarded: "sys.UnraisableHookArgs") -> None:
+        if discarded.exc_type is KeyboardInterrupt:
+            _handle(_interrupt)
+        else:
+            report(discarded)
+
+    sys.unraisablehook = rearm
+    try:
+        yield
+    finally:
+        sys.unraisablehook = report
+
+
+def run_interruptibly(main: Coroutine[object, object, _T]) -> _T:
+    """Like `asyncio.run`, but the first signal cancels `main` and then raises KeyboardInterrupt.
+
+    The signal handler itself must not raise: an exception at an arbitrary line of the event loop
+    can leave a task that is never woken. `main` wraps its blocking calls in `interruptible`.
+    """
+    import asyncio  # noqa: PLC0415 - slow to import
+
+    runner = asyncio.Runner()
+    loop = runner.get_loop()
+    task = loop.create_task(main)
+    is_interrupted = False
+
+    def cancel(number: int, _frame: FrameType | None) -> None:
+        global _taken  # noqa: PLW0603
+        nonlocal is_interrupted
+        _taken = number
+        _handle(_ignore)
+        is_interrupted = True
+        if not task.done():
+            loop.call_soon_threadsafe(task.cancel)
+
+    with _handled(cancel), runner, suppress(asyncio.CancelledError):
+        loop.run_until_complete(task)
+    if is_interrupted:
+        raise KeyboardInterrupt
+    return task.result()
 
 
 @contextmanager

@@ -1,12 +1,14 @@
 """Signals while commands have something to undo."""
 
+import asyncio
 import signal
 import subprocess
 import sys
+import weakref
 
 import pytest
 
-from pykvctl.terminal.interrupts import interruptible, uninterrupted
+from pykvctl.terminal.interrupts import interruptible, run_interruptibly, uninterrupted
 
 SIGNALS = [signal.SIGINT, signal.SIGTERM]
 
@@ -61,6 +63,56 @@ def test_a_signal_during_an_earlier_command_does_not_interrupt_the_next() -> Non
         signal.raise_signal(signal.SIGINT)
     with uninterrupted(), interruptible():
         pass
+
+
+def signal_in_a_finalizer(number: signal.Signals) -> None:
+    weakref.finalize(set(), signal.raise_signal, number)
+
+
+@pytest.mark.parametrize("number", SIGNALS)
+def test_after_a_signal_that_a_finalizer_discards_the_next_one_interrupts(number) -> None:
+    with interruptible():
+        signal_in_a_finalizer(number)
+        with pytest.raises(KeyboardInterrupt):
+            signal.raise_signal(number)
+
+
+@pytest.mark.parametrize("number", SIGNALS)
+def test_a_signal_cancels_a_coroutine_and_a_second_does_not_disturb_its_cleanup(number) -> None:
+    undone = []
+
+    async def wait() -> None:
+        try:
+            # The event loop runs a finalizer at the end of each task.
+            signal_in_a_finalizer(number)
+            await asyncio.wait_for(asyncio.Event().wait(), 30)
+        except asyncio.CancelledError:
+            signal.raise_signal(number)
+            await asyncio.sleep(0)
+            undone.append(number)
+            raise
+
+    with pytest.raises(KeyboardInterrupt), interruptible():
+        run_interruptibly(wait())
+    assert undone == [number]
+
+
+def test_a_signal_in_the_last_step_of_a_coroutine_is_not_lost() -> None:
+    async def finish() -> None:
+        signal.raise_signal(signal.SIGINT)
+
+    with pytest.raises(KeyboardInterrupt), interruptible():
+        run_interruptibly(finish())
+
+
+def test_a_signal_interrupts_a_blocking_call_in_a_coroutine() -> None:
+    async def prompt() -> None:
+        with interruptible():
+            signal.raise_signal(signal.SIGINT)
+        pytest.fail("not interrupted")
+
+    with pytest.raises(KeyboardInterrupt), interruptible():
+        run_interruptibly(prompt())
 
 
 WITHIN = {
