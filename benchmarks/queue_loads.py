@@ -22,7 +22,7 @@ VALUE: Final = b"v" * 256
 CALLS_MAX: Final = 500
 """The most single calls that one row times."""
 BESIDE: Final = 200
-"""The jobs that are worked off beside hidden ones."""
+"""The number of jobs that are timed while the queue also holds delayed jobs or dead letters."""
 _MESSAGES: Final = re.compile(r"^grpc_server_msg_received_total\S* (\S+)$", re.MULTILINE)
 _ENTRIES: Final = re.compile(r"^etcd_server_proposals_committed_total (\S+)$", re.MULTILINE)
 
@@ -109,7 +109,7 @@ def blocking_backlog(meter: Meter, jobs: int) -> Rows:
 
 
 def single_calls(meter: Meter, jobs: int) -> Rows:
-    """One thread adds and removes jobs in each way, beside a backlog of that many."""
+    """Time each way of adding and removing a job, in one thread, with `jobs` jobs waiting."""
     rows = {}
     calls = min(jobs, CALLS_MAX)
 
@@ -136,7 +136,7 @@ def single_calls(meter: Meter, jobs: int) -> Rows:
 
 
 def beside_hidden(meter: Meter, hidden: int) -> Rows:
-    """One thread works beside that many delayed jobs, and then beside as many dead letters."""
+    """Time one worker in a queue with `hidden` delayed jobs, then with as many dead letters."""
     rows = {}
     with Client(meter.endpoint, timeout=600) as client:
         for state in ("delayed", "failed"):

@@ -139,7 +139,8 @@ def _measure(name: str, load: Load, jobs: int) -> dict[str, float]:
                 if time.monotonic() > deadline:
                     raise BenchmarkError(f"only {done} of {jobs} jobs have run")
                 time.sleep(0.005)
-            # The ids that clock_getcpuclockid(3) gives; Python lacks that call.
+            # `~pid << 3 | 2` is Linux's id of a process's CPU clock. Python lacks
+            # clock_getcpuclockid(3), which would return it.
             cpu = sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
             return done, time.monotonic(), cpu
 

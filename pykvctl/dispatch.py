@@ -27,7 +27,7 @@ NOT_UTF8 = (
     "rpc error: code = Internal desc = grpc: error while marshaling: "
     "string field contains invalid UTF-8"
 )
-#: Commands that name whole keys, and so refuse a URL with a namespace.
+#: Commands that cannot add a namespace to their keys, and so refuse a URL that has one.
 _WITH_WHOLE_KEYS = (
     "auth app",
     "backup restore",
@@ -166,7 +166,7 @@ def _run_and_explain(line: Line, session: Session) -> int:
 
 
 def _limit_url(line: Line, session: Session) -> None:
-    """Keep a URL from the commands that have their own store, or cannot work in a namespace."""
+    """Ignore PYKVD_URL for `_WITH_OWN_STORE`, and refuse a namespace for `_WITH_WHOLE_KEYS`."""
     words = line.command_path.split()[1:]
     names = {" ".join(words), *words[:1]}
     session.follows_url_variable = names.isdisjoint(_WITH_OWN_STORE)

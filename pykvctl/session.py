@@ -137,7 +137,10 @@ class Session:
 
     @cached_property
     def _target(self) -> "Target | None":
-        """What --url names, or else PYKVD_URL if no endpoints are set; tells of the variable."""
+        """The parsed --url, or else PYKVD_URL if no endpoints are set.
+
+        Using PYKVD_URL prints a note on stderr, so that the user sees which store is meant.
+        """
         has_flag = "endpoints" in self.given or self.given.get("discovery_srv")
         has_variable = any(map(self.environ.get, ("ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV")))
         follows = self.follows_url_variable and not (has_flag or has_variable)

@@ -308,10 +308,10 @@ def _has_windows_marks(file: Path) -> bool:
 def _url_lines(
     endpoints: list[str], prefix: str, files: dict[str, str], login: str = ""
 ) -> list[str]:
-    """Return the shell lines with the URLs of `pykvd.connect`; none for a unix socket.
+    """Return shell lines that set PYKVD_URL for the new application; none for a unix socket.
 
-    The URL with the namespace is commented out: a program that adds the prefix itself would use
-    other keys with it, unnoticed.
+    The line whose URL has the namespace is commented out: a program that adds the prefix itself
+    would get the prefix twice, and would silently use other keys.
     """
     schemes, _, hosts = zip(*(each.partition("://") for each in endpoints), strict=True)
     if set(schemes) not in ({"http"}, {"https"}):
@@ -322,7 +322,7 @@ def _url_lines(
         "# The URL without the namespace, for a program that adds the prefix to its keys:",
         _export_url(address, parameters),
     ]
-    # A URL's namespace is UTF-8, and ends with a separator.
+    # `pykvd.connect` accepts only a namespace that is text and ends with a separator such as `/`.
     if prefix.isprintable() and not ends_within_name(prefix.encode()):
         lines.append("# The URL with the namespace, for a program whose keys lack the prefix:")
         lines.append(f"# {_export_url(address, parameters | {'namespace': prefix})}")

@@ -153,7 +153,8 @@ def get(
         request.revision = revision_at(session, at, time.time_ns(), session.timeout_s)
 
     with ProgressLine(session, "reading") as progress:
-        # A namespace translates only unary calls, and the output is the same.
+        # Ignore --stream in a namespace, because the client adds the namespace only to unary calls.
+        # Both calls give the same output.
         if stream and not session.namespace:
             response = rpc.RangeResponse()
             for piece in client.download(

@@ -44,7 +44,8 @@ def lock(session: Session, args: list[str], ttl: int) -> None:
         if len(args) > 1:
             _run(session, args[1:], held)
             return
-        # Print what etcdctl prints, whose lock has no value: scripts take the output for the key.
+        # Leave out the value, which names the holder. etcdctl's lock has no value, so scripts
+        # written for etcdctl take the whole output as the lock's key.
         held.found.kvs[0].ClearField("value")
         session.printer.get(held.found)
         held.wait_lost()

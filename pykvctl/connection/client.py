@@ -89,7 +89,7 @@ class Client:
         return FlagTransport(parse_endpoint(text), self.flags, self._router, self.out_of_space)
 
     def enter_namespace(self, prefix: bytes) -> None:
-        """Make plans, `unary` and watches work below `prefix`; other calls keep whole keys."""
+        """Add `prefix` to the keys of plans, `unary` calls and watches, but not of other calls."""
         from pykvd.client.core.view import in_namespace  # noqa: PLC0415  # seldom used
 
         self.engine = in_namespace(self.engine, prefix)

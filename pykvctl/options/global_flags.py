@@ -99,7 +99,7 @@ GLOBAL_OPTIONS: list[Option] = [
     _flag("-w --write-out", STRING, "simple", f"set the output format ({', '.join(FORMATS)})"),
 ]
 
-#: The flags that have an ETCDCTL_* variable; that of --url is `URL_VARIABLE`.
+#: The flags that have an ETCDCTL_* variable. The variable of --url is PYKVD_URL instead.
 OPTIONS_WITH_VARIABLES = [option for option in GLOBAL_OPTIONS if option.name != "url"]
 
 

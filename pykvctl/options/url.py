@@ -17,7 +17,8 @@ def target_of(source: str, url: str) -> Target:
         target = parse_url(source, url)
     except ValueError as error:
         raise BadArgumentsError(str(error)) from None
-    # Unlike `pykvd.connect`, create no store: in a wrong folder, all results would be empty.
+    # Unlike `pykvd.connect`, do not create a missing directory. A command run in the wrong folder
+    # would otherwise show an empty store instead of an error.
     if target.directory and not os.path.isdir(os.path.expanduser(target.directory)):
         text = f"{source}: there is no directory {quote(os.path.abspath(target.directory))}"
         raise CommandError(text, ExitCode.BAD_CONNECTION)
@@ -25,7 +26,7 @@ def target_of(source: str, url: str) -> Target:
 
 
 def with_target(flags: GlobalFlags, target: Target, kept: Collection[str]) -> GlobalFlags:
-    """Return `flags` with the values of a URL, except where the flags named in `kept` decide."""
+    """Return `flags` with the values from a URL; the flags named in `kept` keep their own."""
     arguments = target.arguments
     tls = arguments.get("tls")
     hosts = [f"{'https' if tls else 'http'}://{host}" for host in arguments.get("endpoints", ())]

@@ -262,7 +262,8 @@ def _check_not_started(catalog: Catalog, target: Target, store: Environment, rev
         first = timeline.oldest.first
         bump = first - revision
         if bump % BUMP_REVISION:
-            # The cluster skipped further when it started, so work out its members' bump again.
+            # The cluster raised its revision again when it started, so `first` does not show the
+            # bump that its members were restored with. Compute that bump as the restore did.
             earlier = (each.newest.last for each in catalog.timelines if each.newest.last < first)
             bump = amount_beyond(max(earlier, default=0), revision)
         cluster_id = restored_cluster_id(bootstrap, store, revision + bump)

@@ -28,7 +28,8 @@ if not WINDOWS:
     import fcntl
     import posix
 
-    # An application's tests may patch `os.fstat`, and pyfakefs replaces each bare reference to it.
+    # Keep the real `fstat`, because an application's tests may patch `os.fstat`. The `partial`
+    # hides it from pyfakefs, which replaces every module-level reference to the function itself.
     _fstat = partial(posix.fstat)
 
 #: `os.urandom`, taken from the C module so that a program's tests cannot mock it. With a mock, all
@@ -84,7 +85,7 @@ def after_fork(in_child: Callable[[], object]) -> None:
 
 
 def socket_status(descriptor: int) -> os.stat_result | None:
-    """Identify a socket for a forked child; None on Windows, where sockets are no files."""
+    """Return a socket's `fstat`, by which a forked child recognizes it; None on Windows."""
     return None if WINDOWS else _fstat(descriptor)
 
 

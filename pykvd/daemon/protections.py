@@ -40,7 +40,8 @@ def omitted_protections(last: Settings, new: Settings, named: AbstractSet[str]) 
     omitted = last.keys() - new.keys() - named
     names = {name for name in omitted if name in PROTECTIONS and weakens(name, last, new)}
     names |= omitted.intersection(_RETENTIONS)
-    # In another mode a retention would have another unit. Only "0" keeps all history in both.
+    # Do not keep the old retention if the compaction mode changes, since its unit depends on the
+    # mode. The exception is "0", which keeps all history in both modes.
     changes_mode = _MODE not in omitted and last.get(_MODE) != new.get(_MODE)
     if changes_mode and last.get("auto_compaction_retention") != "0":
         names.discard("auto_compaction_retention")

@@ -68,7 +68,7 @@ def settings_of(config: Config) -> Settings:
         for field in fields(config)
         if field.name != "data_dir" and _is_set(values[field.name], field.default)
     }
-    # The daemon compacts early by default, so False is a setting here.
+    # The daemon compacts early by default, so an explicit False must be passed on to it.
     if "early_compaction" in named_options(config):
         settings["early_compaction"] = config.early_compaction
     return settings

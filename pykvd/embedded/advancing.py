@@ -1,4 +1,4 @@
-"""Lets time pass at once for a server's leases, which also time TTLs, and for delayed jobs."""
+"""Fast-forwards time in tests: for a server's leases and keys with a TTL, and for delayed jobs."""
 
 from __future__ import annotations
 

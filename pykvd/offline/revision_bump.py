@@ -18,7 +18,7 @@ class Bump(NamedTuple):
     amount: int = 0
     compacts: bool = False
     is_final: bool = False
-    """Whether the new cluster begins exactly there, as etcd's would, and not at its clock."""
+    """Whether the cluster starts exactly at the raised revision, as etcd's would."""
 
     @property
     def is_floor(self) -> bool:

@@ -45,7 +45,9 @@ _mappings: WeakValues[int, mmap.mmap] = WeakValues()
 #: The mappings that a fork has inherited, and all that are left when Python exits. They are kept
 #: open: the program may have closed their descriptors, and given the numbers to other files.
 _kept: list[mmap.mmap] = []
-# The hook only holds the list: Python frees fork hooks after all modules, and so after their files.
+# Keep `_kept` alive for as long as possible by referring to it from a fork hook that does nothing.
+# At exit, Python frees fork hooks after all modules, and so after the files that those modules
+# hold.
 after_fork(_kept.__len__)
 
 
@@ -150,5 +152,9 @@ def _release(descriptor: int, memory: mmap.mmap, owner: int) -> None:
 
 @atexit.register
 def _keep_mappings() -> None:
-    """While Python exits, it frees tables without `_release`, and before it flushes some files."""
+    """Keep all mappings open while Python exits.
+
+    Python then frees tables without calling `_release`, and before it has flushed some files.
+    Closing a mapping could close a descriptor that such a file has reused.
+    """
     _kept.extend(_mappings.values())

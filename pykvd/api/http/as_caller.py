@@ -1,7 +1,7 @@
-"""Runs code of the client library in the name of whoever sent an HTTP request.
+"""Runs code of the client library inside a member, as the user who sent an HTTP request.
 
-Each call of that code goes to the handlers that serve all clients, with the request's token. So it
-has that user's permissions, quotas and audit lines, and no others.
+Each call of that code goes to the ordinary gRPC handlers, with the request's token. So that user's
+permissions and quotas apply, and the audit log names that user.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ if TYPE_CHECKING:
     from pykvd.net.http import Exchange
     from pykvd.net.transport import UnaryHandler
 
-    #: Gives the handler of a gRPC method's path.
+    #: A function that returns the handler for the path of a gRPC method.
     Handlers = Callable[[str], UnaryHandler]
 
 T = TypeVar("T")
 
-#: Seconds for each call.
+#: The timeout of each call, in seconds.
 TIMEOUT_S: Final = 10.0
 
 
@@ -61,7 +61,7 @@ async def run_as_caller(
 
 
 class _CallerTransport:
-    """The client's `AsyncTransport` to the handlers, and the `Caller` that they see."""
+    """An `AsyncTransport` that calls the handlers directly, and is also the `Caller` they get."""
 
     carries_any_method = True
     #: As in the JSON gateway, a client certificate is no login: browsers send it for any page.

@@ -98,7 +98,8 @@ def _search_schedules(engine: Engine, prefix: bytes) -> Plan[list[Fields]]:
 def _schedules(engine: Engine, names: list[bytes]) -> Plan[list[Fields]]:
     found = []
     for name in names:
-        # `schedule_status` removes one final slash. Add one, so that a name keeps its own.
+        # `schedule_status` removes one final slash from a name. Append one, so that a name which
+        # itself ends with a slash is not shortened.
         status = yield from schedule_status(engine, name + b"/")
         if status:
             found.append(asdict(status))

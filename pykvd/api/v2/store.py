@@ -98,7 +98,7 @@ class V2Store:
 
     @property
     def needs_v3_root(self) -> bool:
-        """Whether only v3's root is served, because v3 has auth and v2 has none of its own."""
+        """Whether v2 requests need a v3 root login, because auth is on in v3 and off in v2."""
         return self._applier.auth.enabled and not self.state.auth_enabled
 
     def v3_root_password(self, name: str) -> bytes | None:

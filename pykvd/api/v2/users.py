@@ -63,7 +63,7 @@ class V2Login(NamedTuple):
     name: str = ""
     password: str = ""
     v3_password: bytes | None = None
-    """The hash instead, if the caller has logged in as a v3 user with the root role."""
+    """Replaces `password` if the caller has logged in as a v3 user with the root role."""
 
 
 class Users:

@@ -1,12 +1,12 @@
 """Wakes one idle worker for each piece of work in a queue.
 
-An idle worker watches its queue's prefix with a filter of `queue_keys`. Instead of the changes, it
-gets a *wake-up*: a put event at the store's revision, with the key that has brought work, or with
-an empty key if the worker has to read the queue itself. A wake-up is only a hint, so members need
-not agree.
+An idle worker watches its queue's prefix with a filter from `queue_keys`. Instead of the changes,
+the watch delivers a *wake-up*: a put event at the store's revision, whose key is the one that made
+a job available. An empty key tells the worker to read the queue itself. A wake-up is only a hint,
+so each member decides by itself whom to wake.
 
-Invariant: while the work waits, further workers are woken, until each has been woken or has come
-since. So a worker that dies or is slow holds up a job only for a moment.
+Invariant: while a job is still waiting, further workers are woken, until all that were idle when it
+arrived have been woken. So a dead or slow worker delays a job only for a moment.
 """
 
 import asyncio
@@ -107,7 +107,7 @@ class IdleWorkers:
         if name.startswith(READY):
             return key in self._store.index.live
         if name.startswith(DUE):
-            # Workers sleep until the earliest due time, so a later one is no news.
+            # Workers sleep until the earliest due time, so only a new earliest time must wake one.
             return self._first_key(prefix + DUE) == key
         if name.startswith(WORKER) and key not in self._store.lease_of:
             # A worker whose key has no lease is gone, so the jobs that it was running are free.

@@ -202,9 +202,9 @@ class Engine(PerProcess):
         return (yield from attempts.run(attempts.send))
 
     def member_time(self, timeout: Duration | None = None) -> Plan[float]:
-        """The members' time of day in seconds since 1970; this host's if they do not tell it.
+        """A member's Unix time in seconds; this host's if the servers do not report theirs.
 
-        The time comes with a ticket, so this also brings `writers.level` up to date.
+        The time arrives in a `Ticket`, so this call also updates `writers.level`.
         """
         writers = self.writers
         now = self.clock()

@@ -23,7 +23,7 @@ _FIELD: Final = 19_000
 _TAG: Final = b"\xc2\xa3\x09"
 """The number `_FIELD` with the type bytes, as protobuf encodes them."""
 _GUARD_FIELDS: Final = 2
-"""A guard has its namespace and its key in such fields; a companion may follow."""
+"""The number of `_FIELD` entries that `set_guard` writes: the namespace, and the key."""
 
 
 def set_origin(part: Message, prefix: bytes) -> None:
@@ -59,7 +59,7 @@ def guarded_key(condition: Compare) -> bytes:
 
 def set_companion(guard: Compare, companion: Compare) -> None:
     """Attach a second condition to a guard, for a `held()` that depends on two keys."""
-    # Bypass the cache, since each companion is used once.
+    # Bypass the cache of `_encoded`: each companion is used once, and would only evict entries.
     guard.MergeFromString(_encoded.__wrapped__(companion.SerializeToString()))
 
 

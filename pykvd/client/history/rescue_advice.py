@@ -40,7 +40,7 @@ def _word(key: bytes) -> str:
 
 
 def prefix_for_command(engine: Engine, prefix: bytes, flags: Sequence[str]) -> bytes:
-    """Add the engine's namespace to a prefix, unless pykvctl's `flags` name store and namespace."""
+    """Return a prefix for a suggested command: with the namespace, unless `flags` select it."""
     return prefix if flags else prefix_of(engine) + prefix
 
 

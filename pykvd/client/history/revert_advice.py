@@ -54,7 +54,7 @@ class RevertAdvice:
         return self.spell(named) if named else NO_REVERT
 
     def spell(self, moments: dict[int, int]) -> str:
-        """Return the advice for exactly these revisions, or for any revision if there are none."""
+        """Return the advice to revert to these revisions; with none, to one that the user picks."""
         prefix = prefix_for_command(self._engine, self._prefix, self._flags)
         return going_back(prefix, moments, self._flags)
 

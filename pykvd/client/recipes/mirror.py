@@ -49,8 +49,9 @@ KEY_OVERHEAD: Final = 200
 LARGEST_PAGE: Final = 10_000
 #: Seconds between attempts after a failure that will last, such as a missing permission.
 REFUSED_PAUSE: Final = 5.0
-#: Seconds after a fork until the child's mirror connects, unless the child waits for it. A child
-#: that becomes a daemon closes all descriptors meanwhile, and its files then reuse their numbers.
+#: Seconds that a mirror in a forked child waits before it connects, unless the child needs it
+#: sooner. A child that becomes a daemon closes all descriptors right after the fork; a socket
+#: opened before that would be closed under the mirror, and its number reused for a file.
 FORK_PAUSE: Final = 2.0
 #: Seconds that a mirror's `wait` gives the watch to reach the wanted revision, before it reads the
 #: cluster's revision itself. The interval then doubles, up to a second.

@@ -73,8 +73,9 @@ def is_kept(lease: KeptLease) -> bool:
 class Session(Generic[L]):
     """Grants, renews and revokes the lease of one contender.
 
-    From before `begin_with` sends its write until servers have confirmed the lease's end, the lease
-    is in `lease` or in `_owed`. So `give_up` undoes an interrupt at any line between.
+    A lease that the servers may have is always recorded in `lease` or in `_owed`: from before
+    `begin_with` sends its write until the servers confirm the lease's end. So `give_up` can revoke
+    it, at whichever line an interrupt such as Ctrl-C arrived.
     """
 
     def __init__(
@@ -96,9 +97,9 @@ class Session(Generic[L]):
         self.ends_with_key = False
         """Whether servers end our own lease when the recipe's key is deleted."""
         self._owed: Revocation | None = None
-        """Revokes a lease of ours that servers may have, although it is not in use."""
+        """The pending revocation of a lease that this session no longer uses, or never got."""
         self._left: L | None = None
-        """A lease whose `let_go` has not returned yet."""
+        """The lease on which `_leave` is calling `let_go`, for `give_up` to repeat the call."""
 
     @property
     def inherited(self) -> bool:
@@ -142,11 +143,12 @@ class Session(Generic[L]):
         deadline: float | None,
         send: Send | None = None,
     ) -> Plan[rpc.TxnResponse | None]:
-        """Grant our own lease in the Txn that puts the recipe's key; raises Unimplemented.
+        """Grant the session's lease in the same Txn that puts the recipe's key.
 
-        Returns None if nothing is held: no operation ran, or the lease has ended already. `send`
-        replaces `expiring.write_with_leases`, for a caller that undoes a doubtful write itself;
-        other callers must `give_up` after a failure.
+        Returns None if the Txn ran no operation, or the lease has already expired. Raises
+        Unimplemented if the servers cannot do both in one write. After any other failure the caller
+        must call `give_up`, unless it passes its own `send` in place of
+        `expiring.write_with_leases`, and itself undoes a write whose outcome is unknown.
         """
         engine = self.engine
         self.granted_at = self.engine.clock()
@@ -248,7 +250,7 @@ class Session(Generic[L]):
         self._owed = revocation
 
     def _leave(self) -> None:
-        """Stop using and renewing our own lease; its revocation is then owed."""
+        """Stop using and renewing the session's lease, and record its revocation in `_owed`."""
         lease = self.lease
         if self.given or lease is None or lease.inherited:
             return

@@ -27,12 +27,12 @@ T = TypeVar("T")
 WAKE = 0.25
 """A waiting caller wakes after so many seconds, to notice exceptions set by other threads."""
 SPARE = 0.02
-"""Seconds that a job's thread waits for more work, so that a loop of jobs starts few."""
+"""Seconds that a job's thread waits for another job, so that jobs in a loop reuse the thread."""
 
 EXIT_WAIT = 0.5
 """The most seconds that Python's exit waits for started threads to begin."""
 
-#: The jobs, by `id()`, whose real thread is started but has not run yet, each with its process.
+#: Maps the `id()` of each job whose OS thread is started but has not run yet to its process ID.
 _starting: dict[int, int] = {}
 _real_threads: set[int] = set()
 _spares: list[_Spare] = []
@@ -124,7 +124,8 @@ class Job(Generic[T]):
             return is_started
         if in_greenlet():
             return _start(run)
-        # A greenlet would stand still whenever this real thread blocks, and end with it.
+        # Start an OS thread even under gevent: a greenlet would be suspended whenever the present
+        # OS thread blocks, and would die with it.
         return _start(partial(_as_real, run), _start_real_thread)
 
     def start_thread(self, name: str = "pykvd-client") -> None:
@@ -196,7 +197,7 @@ class Job(Generic[T]):
 
 @atexit.register
 def _let_threads_begin() -> None:
-    """Early Python 3.11 crashes if a started thread first runs while the interpreter ends."""
+    """At exit, wait for started threads to begin; early Python 3.11 crashes if one begins later."""
     deadline = clocks.monotonic() + EXIT_WAIT
     while os.getpid() in _starting.copy().values() and clocks.monotonic() < deadline:
         threading.Event().wait(0.001)  # not `time.sleep`, which programs' tests patch

@@ -1,4 +1,4 @@
-"""Puts off the start of a thread that a short lock or lease will never need."""
+"""A timer that delays starting a thread, so that a briefly held lock or lease starts none."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 TICK: Final = 0.1
-"""Seconds between a timer's looks at its calls."""
+"""Seconds between two checks for functions that are due."""
 LONGEST_DELAY: Final = 2 * TICK
 IDLE_TICKS: Final = 5
 """The timer's thread ends after so many ticks without a call."""
 
 
 class Timer:
-    """Makes each call after one to two ticks, unless it is cancelled before.
+    """Calls each added function after one to two ticks, unless it is cancelled first.
 
     Adding or cancelling a call takes no lock and wakes no thread. So it costs no context switch,
     and may be interrupted anywhere.
@@ -33,11 +33,12 @@ class Timer:
         self._calls: dict[object, Callable[[], None]] = {}
         self._was_used = False
         self._running = _thread.allocate_lock()
-        """Held by the one thread that makes the calls."""
+        """Held by the timer's thread while it runs, so that there is only one."""
 
     def add(self, call: Callable[[], None]) -> Callable[[], object]:
-        """Make `call` soon; return a function that cancels it."""
-        # The function that cancels must not refer to `call`, whose owner keeps that function.
+        """Schedule `call`, and return a function that cancels it."""
+        # Use a separate key, so that the returned function does not refer to `call`. The owner of
+        # `call` keeps that function, which would make a reference cycle.
         key = object()
         self._calls[key] = call
         self._was_used = True

@@ -1,6 +1,6 @@
-"""The waits of a call of `schedule`, which all end soon after its stop.
+"""Sleeps and backoff for a call of `schedule`; each ends soon after the event `stop` is set.
 
-The event `stop` is only ever asked `is_set()`, so a signal handler or any thread may set it.
+`stop` is only polled with `is_set()`, so a signal handler or any thread may set it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class _Stopped(BaseException):
 
 
 class Pace:
-    """Sleeps, backs off and stops for one call of `schedule`, which `what` names."""
+    """Sleeps and backs off for one call of `schedule`; `what` names the schedule in the log."""
 
     def __init__(self, engine: Engine, what: str, stop: Signal | None) -> None:
         if stop is not None and not hasattr(stop, "is_set"):
@@ -61,7 +61,7 @@ class Pace:
         yield from self.sleep(self._backoff)
 
     def unless_stopped(self, plan: Plan[T]) -> Plan[T | None]:
-        """Run `plan`; return None instead of a wait that begins after `stop` is set."""
+        """Run `plan`, but abort it and return None if it starts to wait after `stop` is set."""
         has_stopped = False
         try:
             step = next(plan)

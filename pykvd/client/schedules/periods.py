@@ -76,7 +76,7 @@ class Periods:
 
 
 def _with_ranges(expression: str) -> str:
-    """Write the stars of minute and hour as ranges, unless the expression names every hour.
+    """Replace `*` by a range in the minute and hour fields, unless every hour is selected.
 
     cronsim adjusts for daylight saving only if neither field begins with a star. Without that,
     `*/20 2 * * *` would not run when the clocks skip 2:00, and run again when they repeat it.
@@ -106,7 +106,7 @@ def _length(given: object) -> timedelta:
 
 
 def _checked_zone(tz: object) -> tzinfo:
-    """Return a zone that gives each date its own offset; a zone of pytz keeps a single offset."""
+    """Return a zone whose offset follows the date; a pytz zone, which has one, is replaced."""
     if not isinstance(tz, tzinfo):
         raise TypeError(f"tz: expected a time zone such as a ZoneInfo, got {type(tz).__name__}")
     name = getattr(tz, "zone", None)

@@ -46,7 +46,7 @@ class Run:
     host: str
     pid: int
     started: datetime | None = None
-    """None for a run of pykvd 0.15.0."""
+    """When the function was called; None in a record written by pykvd 0.15.0."""
     seconds: float | None = None
     """How long the function took; None if it has not reported its end."""
     error: str | None = None
@@ -54,12 +54,12 @@ class Run:
 
 @dataclass(frozen=True)
 class Record:
-    """How far a schedule has come. pykvd 0.15.0 writes only `period`, `host` and `pid`."""
+    """The value of the key `last-run`. pykvd 0.15.0 writes only `period`, `host` and `pid`."""
 
     period: datetime
-    """The latest period that has run, or was passed over by a new expression; it never falls."""
+    """The latest period that has run, or that a new expression skipped. It never decreases."""
     host: str
-    """With `pid`, the process that has set `period`."""
+    """The host of the process that set `period`; `pid` is its process ID."""
     pid: int
     run: Run | None
     """The last successful run."""
@@ -87,7 +87,7 @@ class Attempt:
 
     @property
     def failed_run(self) -> Run:
-        """The run with its error, given that it no longer holds the lock."""
+        """The attempt's run as a failure, with `NO_REPORT` if it has stored no error."""
         return self.run if self.run.error else replace(self.run, error=NO_REPORT)
 
 

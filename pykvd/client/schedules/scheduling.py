@@ -4,8 +4,9 @@ A run takes the schedule's lock, stores its attempt, and calls the function. A s
 and deletes the attempt; a failure adds its error and a pause to the attempt. A period is due only
 if it is later than the last successful run, so no clock can make a period run twice.
 
-A cron expression that is new to the record passes over the period in which its call began. Calls
-that had begun earlier ignore that, so a new release of a program takes no run from the old one.
+A call whose cron expression differs from the stored one skips the period in which the call began,
+and waits for the expression's next time. Calls that were already running are not affected, so
+deploying a new expression does not cancel a run that is due under the old one.
 """
 
 from __future__ import annotations
@@ -45,9 +46,9 @@ TTL: Final = 20
 STANDBY_POLL: Final = 1.0
 """Seconds between two checks whether another process is still running the function."""
 IDLE_POLL: Final = 60.0
-"""The most seconds between two looks at the clock and at the keys, since both can be set."""
+"""The longest sleep in seconds, since the clock may be set or the keys changed meanwhile."""
 FIRST_PAUSE: Final = 10.0
-"""Seconds after a period's first failure, or a tenth of the period if that is less."""
+"""Seconds before the first retry in a period; at most a tenth of the period is used."""
 SKEW: Final = timedelta(minutes=1)
 """A stored period further ahead of this host's clock than this is reported as clock skew."""
 
@@ -79,9 +80,9 @@ class Schedule(Generic[L]):
         self._first, self._first_end = periods.around(_now())
         self._has_started = False
         self._passes_first = False
-        """Whether the first period had begun before any process asked for this expression."""
+        """Whether this call skips `_first`, which began before its cron expression was stored."""
         self._reported_loss: Run | None = None
-        """The last attempt whose missing report this call has logged."""
+        """The last run for which this call has logged that it never reported its end."""
         self._attempt: Attempt
         """The attempt of this process, from `begin` to `end`."""
         self._began = 0.0
@@ -109,7 +110,8 @@ class Schedule(Generic[L]):
             yield from self.abandon()
             yield from self.pace.outlast(error)
             return None
-        # A stored attempt counts against the limit, so a later stop does not prevent its run.
+        # Check `stop` only before storing the attempt: once stored, the attempt counts against the
+        # limit, so it must run.
         if attempt and self.pace.goes_on() and (yield from self._store_attempt(attempt)):
             self._attempt = replace(attempt, run=replace(attempt.run, started=self._local(_now())))
             self._began = self._engine.clock()
@@ -160,12 +162,15 @@ class Schedule(Generic[L]):
         return state
 
     def _is_new(self, record: Record | None) -> bool:
-        """Whether the record lacks this call's expression; one of 0.15.0 counts as having it."""
+        """Whether the record is missing, or has another expression than this call.
+
+        A record written by 0.15.0 has no expression, and counts as having this call's.
+        """
         ours = self._periods.expression, self._periods.zone
         return record is None or (record.expression, record.zone) not in {ours, (None, None)}
 
     def _is_passed(self, record: Record | None) -> bool:
-        """Whether a call that starts with this record leaves its first period alone."""
+        """Whether this is a cron schedule whose record has reached the period `_first`."""
         return self._periods.is_cron and record is not None and record.period >= self._first
 
     def _with_expression(self, state: State) -> Record | None:
@@ -240,7 +245,7 @@ class Schedule(Generic[L]):
     # After a run
 
     def end(self, failure: BaseException | None) -> Plan[None]:
-        """Store the run's outcome, and release the lock. An interrupt counts as a lost process."""
+        """Store the run's outcome and release the lock; after an interrupt, store nothing."""
         run = replace(self._attempt.run, seconds=round(self._engine.clock() - self._began, 3))
         if failure is None:
             if not (yield from self._through_outages(lambda: self._record_success(run))):
@@ -253,10 +258,11 @@ class Schedule(Generic[L]):
         yield from self.abandon()
 
     def _record_success(self, run: Run) -> Plan[bool]:
-        """Return False if the run has lost its lock; then its guarded writes may have failed."""
+        """Store a successful run; return False if the run has lost its lock."""
         keys = self._keys
         tried_revision = None
-        # A call that starts meanwhile writes the record without the lock.
+        # Retry if the record has changed: a `schedule` call that starts meanwhile writes it without
+        # holding the lock.
         while (state := (yield from keys.read(self._engine))).record_revision != tried_revision:
             tried_revision = state.record_revision
             record = replace(self._raised(state.record, run.period), run=run)

@@ -97,9 +97,10 @@ def write_with_leases(
 ) -> Plan[rpc.TxnResponse]:
     """Send a Txn that also grants the lease in `fields`; raises Unimplemented as `Extension` says.
 
-    `owe` is told how to revoke the lease before the Txn is sent, and whenever that changes. So a
-    caller can undo the write after a failure or an interrupt at any line. While the outcome is
-    unknown, the revocation has the write's identity, so no delayed attempt can follow it.
+    Before the Txn is sent, `owe` is called with a function that revokes the lease, and again
+    whenever that function changes. So the caller can undo the write after a failure or an interrupt
+    at any line. While the Txn's outcome is unknown, the revocation carries the Txn's write
+    identity, which makes the servers refuse a delayed copy of the Txn.
     """
     lease_id = fields.leases[0].ID
     writers = engine.writers

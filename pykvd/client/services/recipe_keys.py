@@ -56,7 +56,7 @@ def queue_place(key: bytes) -> QueuePlace | None:
 
 
 def one_for_each_job(deleted: list[KeyValue]) -> list[KeyValue]:
-    """Leave out the markers and other keys that were deleted together with their job's key."""
+    """Filter deleted keys so that a deleted job counts once: keep its payload key only."""
     places = [queue_place(pair.key) for pair in deleted]
     jobs = {(place.queue, place.id) for place in places if place and place.folder == b"job"}
     return [
@@ -69,7 +69,8 @@ def one_for_each_job(deleted: list[KeyValue]) -> list[KeyValue]:
 def without_queue_work(deleted: list[KeyValue], written: list[bytes]) -> list[KeyValue]:
     """Of the keys that one revision has deleted, leave out those of a queue's routine work.
 
-    That is a move, which also writes a key of the queue, or a worker's deletion of finished jobs.
+    Routine work is a job's change of state, which also writes a key of the same queue, or a
+    worker's deletion of finished jobs.
     """
     working = {place.queue for place in map(queue_place, written) if place}
     ids: dict[bytes, dict[bytes, set[bytes]]] = {}
@@ -77,7 +78,8 @@ def without_queue_work(deleted: list[KeyValue], written: list[bytes]) -> list[Ke
         ids.setdefault(place.queue, {}).setdefault(place.folder, set()).add(place.id)
     for queue, found in ids.items():
         jobs = found.get(b"job", set())
-        # A worker deletes its own key with one job at most, at the end of a claim.
+        # The end of a `claim` deletes the worker's key with one job. If the worker's key went with
+        # several jobs, a user has deleted the prefix.
         is_worker = len(jobs) <= 1 or b"worker" not in found
         has_others = not found.keys() <= {b"job", b"run", b"name", b"worker"}
         if is_worker and not has_others and jobs and jobs == found.get(b"run"):
@@ -92,7 +94,7 @@ def is_bookkeeping(key: bytes) -> bool:
 
 
 def is_held(pair: KeyValue | kv_pb2.KeyValue) -> bool:
-    """Whether a key surely represents a client in a lock, semaphore, double barrier or queue."""
+    """Whether a key surely belongs to a live user of a lock, semaphore, double barrier or queue."""
     if is_named_after(pair.key, pair.lease) and _HOLDER.search(pair.value):
         return True
     if pair.lease and (place := queue_place(pair.key)):

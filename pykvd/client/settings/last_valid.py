@@ -1,8 +1,8 @@
-"""Where a process finds the last valid settings while the keys are invalid.
+"""Finds the last valid settings while the stored keys are invalid.
 
-They are in the history until it is compacted. So a process that knows them saves them in the
-*fallback key*, `<prefix>.last-valid-<hash of the fields' names>`, as JSON with `"format": 1` and
-the fields of `Fallback`.
+The history has those settings only until it is compacted. So a process that knows them saves them
+in the *fallback key*, `<prefix>.last-valid-<hash of the fields' names>`, as JSON with `"format": 1`
+and the fields of `Fallback`.
 """
 
 from __future__ import annotations
@@ -36,7 +36,11 @@ class Fallback(NamedTuple):
     revision: int
     """A revision at which the keys had these values."""
     replaces: str
-    """The `digest` of the invalid values. A laxer model that accepts those leaves the key alone."""
+    """The `digest` of the invalid values that this fallback stands in for.
+
+    While the keys have those values, a process whose model accepts them keeps the fallback key,
+    because processes with a stricter model still need it.
+    """
 
     def encoded(self) -> str:
         """Return the key's value; valid values are UTF-8."""
@@ -52,7 +56,8 @@ def fallback_of(pair: KeyValue | None) -> Fallback | None:
             case {"format": 1, "values": texts, "revision": int(at), "replaces": str(replaces)}:
                 assert pair
                 values = {name: text.encode() for name, text in texts.items()}
-                # An imported key names a revision of another store, which may be far higher.
+                # Cap the revision: a fallback key imported from another store names that store's
+                # revision, which may be far higher than any here.
                 return Fallback(values, min(at, pair.mod_revision), replaces)
     return None
 
@@ -96,8 +101,8 @@ class HistorySearch:
     ) -> Plan[tuple[dict[str, bytes], int] | None]:
         """Return the newest valid values from revision `oldest` to before `last`, with a revision.
 
-        `suspect` is the likely revision of the mistake. The history before it is replayed only if
-        the settings were invalid then too.
+        `suspect` is the revision that probably made the settings invalid. The history from there on
+        is searched first, and the older history only if that finds nothing.
         """
         while True:
             compacted = yield from compact_revision(self._engine, self._range, self._time_left())
@@ -108,7 +113,7 @@ class HistorySearch:
                 return found or (yield from self._before_changes(first, middle - 1))
 
     def _before_changes(self, first: int, last: int) -> Plan[tuple[dict[str, bytes], int] | None]:
-        """Return the newest valid values that a change of a field within the revisions replaced."""
+        """Return the newest valid values that the keys had just before a change in this range."""
         names = self._model.names
         keys = {self._model.key(name) for name in names}
         revisions: list[int] = []

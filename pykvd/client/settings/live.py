@@ -53,21 +53,25 @@ class LiveSettings(Generic[M]):
         self.error: errors.InvalidSettings | None = None
         self._lock = threading.Lock()
         self._valid: dict[str, bytes] | None = None
-        """The stored values behind `value`."""
+        """The stored values from which `value` was parsed."""
         self._valid_at = 0
         """A revision at which the keys had those values."""
         self._complete_for_load = 0
-        """Equals the mirror's `loads` unless valid values may have come and gone unseen."""
+        """The mirror's count of `loads` when `_valid` was last known to be the newest valid state.
+
+        If the counts differ, the mirror has reloaded and may have missed valid values.
+        """
         self._reconciled: dict[str, bytes] | None = None
         """The mirrored fields and fallback key for which `_reconcile` has finished."""
 
     def start(self, timeout: Duration | None) -> Plan[None]:
-        """Take the first value from the loaded mirror, the history or the fallback key."""
+        """Set the first `value`, from the loaded mirror, the history or the fallback key."""
         self.error = self._take_mirrored()
         try:
             yield from self._reconcile(self._engine.deadline(timeout))
         except errors.EtcdError:
-            # With a value the program can start, and the mirror reconciles again.
+            # If valid values are known, start with them despite the error. The mirror calls
+            # `_reconcile` again later.
             if self._valid is None:
                 raise
         if self.error and self._valid is None:
@@ -142,7 +146,7 @@ class LiveSettings(Generic[M]):
     def _update_fallback(
         self, stored: Mapping[str, KeyValue], deadline: float, *, is_valid: bool
     ) -> Plan[None]:
-        """Write or delete the fallback key, if the keys are still as `stored` and the user may."""
+        """Write or delete the fallback key, unless the keys now differ from `stored`."""
         key = self._model.key(self._fallback)
         found = fallback_of(stored.get(self._fallback))
         fields = {name: each.value for name, each in stored.items() if name != self._fallback}
@@ -159,7 +163,8 @@ class LiveSettings(Generic[M]):
             yield from commit_spare(self._engine, draft, self._engine.left(deadline))
         except (errors.Unavailable, errors.ClientClosed):
             raise
-        # A user may lack the permission, a quota the room, or a request the size for all values.
+        # The fallback key is optional, so only log a missing permission, a full quota, or values
+        # too large for one request.
         except (errors.EtcdError, ValueError) as error:
             logger().info("cannot update the last valid settings in %r: %s", key, error)
 

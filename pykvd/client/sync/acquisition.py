@@ -1,8 +1,9 @@
-"""One use of a recipe, which an interrupt of its caller cannot leave half done.
+"""Runs a lock or another recipe so that Ctrl-C cannot leave it half acquired.
 
-A signal's handler may raise between any two instructions. If revoking its own lease undoes a recipe
-in any state, the caller makes the unary calls itself, as for a `put`. Waits, and all steps of other
-recipes, run in a thread that no signal reaches. After an interrupt another thread undoes the work.
+A signal handler may raise between any two instructions. If revoking the recipe's lease undoes it in
+any state (`ends_with_lease`), the calling thread makes the unary calls itself, which is faster.
+Waits, and all steps of other recipes, run in a helper thread, which gets no signals. After an
+interrupt, another thread undoes the work.
 """
 
 from __future__ import annotations
@@ -37,13 +38,16 @@ class _Abandoned(BaseException):
 
 
 class _Unfinished(NamedTuple):
-    """Says that a plan has yielded a step which its caller's thread must not do."""
+    """The result of `_unary_calls` if the plan's next `step` must run in the helper thread."""
 
     step: Step
 
 
 def _unary_calls(plan: Plan[T]) -> Plan[T | _Unfinished]:
-    """Run `plan` until it ends or asks for more than a unary call. Interrupts bypass `plan`."""
+    """Run `plan` until it ends or yields a step other than a unary call.
+
+    An interrupt closes `plan` instead of being thrown into it.
+    """
     try:
         step = next(plan)
         while isinstance(step, Send):
@@ -139,9 +143,9 @@ class Acquisition(BaseAcquisition[R]):
         return self._runner.end(partial(self.run, plan))
 
     def watch(self, key_watch: KeyWatch[Any]) -> None:
-        """Soon start a thread that notices if the lock's or leader's key is deleted.
+        """After a short delay, start a thread that notices if the holder's key is deleted.
 
-        Called by the plan that has won. Raises ClientClosed.
+        Called when the lock or election is won. Raises ClientClosed.
         """
         self._runner.check()
         key_watch.on_stop = self._runner.call_soon(partial(self._watch, key_watch))

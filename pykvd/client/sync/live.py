@@ -118,7 +118,7 @@ class Settings(Generic[V]):
         return self._mirror.stale
 
     def update(self, /, **fields: object) -> None:
-        """Write fields in one transaction; unless it is stale, `value` has them afterwards.
+        """Write fields in one transaction; `value` then has them, unless the settings are stale.
 
         Raises ValueError, and writes nothing, if the settings would not be valid, or if a field
         would not read back as it is given. A nested field is replaced whole.

@@ -44,7 +44,7 @@ class Renewer(PerProcess):
         """Held by the one thread that renews."""
         self._job: Job[None] | None = None
         self._new: dict[int, Callable[[], object]] = {}
-        """The leases whose `_tell` still waits in the timer, each with a function to cancel it."""
+        """By lease id, the function that cancels a `_tell` call which is waiting in the timer."""
 
     def lost_event(self, lease_id: int) -> threading.Event:
         """The `lost` event, which all `Lease` objects with this id share."""
@@ -59,7 +59,7 @@ class Renewer(PerProcess):
         renewal = self._keeper.add(lease_id, ttl, lost.set, since)
         if renewal.due < clocks.monotonic() + LONGEST_DELAY:
             self._tell(lease_id)
-        else:  # most locks end sooner, and then cost no thread
+        else:  # delay the thread's start, since most locks are released before then
             self._new[lease_id] = self._runner.call_soon(partial(self._tell, lease_id))
 
     def forget(self, lease_id: int) -> None:

@@ -48,8 +48,10 @@ POLL: Final = 0.005
 """Seconds between polls for unfinished plans; an interrupt could leave a `Condition` locked."""
 
 _interrupted_calls: ContextVar[int] = ContextVar("pykvd_interrupted_calls", default=0)
-"""How many unary calls are under way further up the stack, as below a signal handler. Such a call
-may hold its connection's lock or read its socket, so calls at each depth have their own transports.
+"""The number of unary calls in progress further up this stack; above 0 in a signal handler.
+
+An interrupted call may hold its connection's lock or be reading its socket, so the calls at each
+depth use their own transports.
 """
 
 
@@ -76,7 +78,7 @@ class Runner(PerProcess):
 
     def _begin(self) -> None:
         self._transports: dict[tuple[str, bool, int], Transport] = {}
-        """The transports, by endpoint, by whether greenlets use them, and by the calls' depth."""
+        """The transports, by endpoint, whether greenlets use them, and `_interrupted_calls`."""
         self._lock = threading.RLock()
         self._ended = threading.Event()
         """Set when the transports are closed."""
@@ -185,7 +187,7 @@ class Runner(PerProcess):
             raise
 
     def call_soon(self, call: Callable[[], None]) -> Callable[[], object]:
-        """Make `call` in another thread after a moment; return a function that cancels that."""
+        """Run `call` in another thread after a short delay; return a function that cancels it."""
         return self._timers[in_greenlet()].add(call)
 
     def cancel(self, close: Callable[[], None], *, defer: bool) -> None:

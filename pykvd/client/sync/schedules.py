@@ -45,7 +45,7 @@ def _run(use: Acquisition[Schedule[Lease]], function: Callable[[], object]) -> N
     except GeneratorExit:
         raise
     except BaseException as failure:
-        # A child that the function has forked must leave the run to its parent.
+        # If the function has forked and this is the child, store no outcome: the parent does.
         if use.inherited:
             raise
         if not isinstance(failure, Exception):

@@ -74,7 +74,7 @@ class BlockingTransport:
                 self._congested = None
             connection.wait(call, deadline, over)
         except TimeoutError:
-            if clocks.monotonic() < deadline:  # raised by a signal handler, as for an alarm
+            if clocks.monotonic() < deadline:  # so a signal handler has raised the error
                 connection.cancel(call)
                 raise
             connection.doubt(started)

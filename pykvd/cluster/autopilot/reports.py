@@ -32,7 +32,7 @@ class InitialData(NamedTuple):
     checksum: int
     """The checksum of the store, with the TTLs of its leases and the hashes of its passwords."""
     essential_checksum: int | None = None
-    """The same without those, in which healthy members can differ.
+    """The checksum without the TTLs and password hashes, in which healthy members can differ.
 
     It is None if there are neither leases nor users, and in a file that 0.12.0 has stored.
     """

@@ -40,8 +40,8 @@ HASH = "hash"
 COMPACTION = "compaction"
 TABLES = "tables"
 SHARED = "shared"
-#: The field by which a request for TABLES says that its sender raises no alarm for different users,
-#: roles, leases or quotas. A member of 0.15.0 responds only to such a request.
+#: A field in a request for TABLES. It promises that the sender only warns, and raises no alarm, if
+#: users, roles, leases or quotas differ. A member of 0.15.0 ignores a request without it.
 ONLY_WARNS = "only_warns"
 #: The most records in one slice that members compare: about half a millisecond of the store's
 #: thread.

@@ -1,9 +1,10 @@
 """Makes one member a cluster of its own after the majority is lost (--force-new-cluster).
 
-It appends the removal of every other member to the log as if a majority had agreed. Everything else
-in the log stays, including entries not known to be committed: the lost members may have
-acknowledged them. The cluster gets a new identity: those members may go on with the old one.
-It also skips revisions, because they may have given out some that this member never saw.
+The member appends the removal of every other member to its log, as if a majority had agreed.
+Everything else in the log stays, including entries not known to be committed, because the lost
+members may have acknowledged them. The cluster gets a new identity, because the lost members may
+come back with the old one. The cluster also skips revisions, because the lost members may have
+given out revisions that this member never saw.
 """
 
 from pykvd.cluster.node.reconfigurer import as_conf_change

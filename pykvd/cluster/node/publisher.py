@@ -52,8 +52,9 @@ class Publisher:
             return
         await self._offer()
         if self._recoveries.is_just_restored:
-            # The first offer may have met the backup's feature level, at which a cluster skips no
-            # revisions. By now the leader has proposed a higher level, if it can.
+            # Offer again: the first offer may have been applied at the backup's old feature level,
+            # at which a cluster does not skip revisions. By now the leader has proposed a higher
+            # level, if it can.
             await self._offer()
         if not self._feature_level.started:
             # Get the identity onto disk before the name is published: peers refuse a member that

@@ -1,6 +1,7 @@
 """Keeps a member from running out of storage: the backend quota, and room on the disk.
 
-Start reading at `admission`, which admits writes within the quota that `usage` measures against.
-`alarm` raises and lifts the alarm NOSPACE, `freeing` compacts and defragments, `reserve`
-preallocates disk space, and `history_warning` tells the operator in time that nobody compacts.
+Start reading at `admission`, which admits or refuses each write. `usage` compares the store's size
+with the quota, `alarm` raises and lifts the alarm NOSPACE, `freeing` compacts and defragments, and
+`reserve` preallocates disk space. `history_warning` warns the operator before uncompacted history
+fills the store.
 """

@@ -1,4 +1,4 @@
-"""Admits writes within the quota and the room on the disk, and has space freed for the others.
+"""Admits the writes that fit the quota and the disk, and asks `freeing` for room for the others.
 
 Every member watches its own file. A member without an operator also reserves disk space. The *spare
 room* is space above the quota for writes that lead to deletions, such as the claims that empty a
@@ -191,7 +191,7 @@ class Space(PeriodicTask):
             self._exceed_quota(cost, spare=spare)
 
     def _exceed_quota(self, cost: int, *, spare: bool) -> None:
-        """Raise the alarm, and NO_SPACE unless the write may use the spare room."""
+        """Raise the alarm NOSPACE, and refuse the write unless it may use the spare room."""
         self.alarm.activate()
         if not (spare and self._has_spare_room(cost)):
             raise Failure.NO_SPACE.error()

@@ -1,9 +1,11 @@
 """Raises and lifts the alarm NOSPACE.
 
-Every member raises the alarm for its own file. Only the leader lifts alarms; the others ask it to.
+Every member raises the alarm for its own file. Only the leader lifts alarms; the other members ask
+it to.
 
-Invariant: a member has its own alarm lifted only if its file is smaller than `_raised_at` and below
-SHORT of the quota, so that the next write does not raise the alarm again.
+Invariant: a member asks to lift its alarm only if its file is smaller than when the alarm was
+raised (`_raised_at`), and below the fraction SHORT of the quota. Otherwise the next write would
+raise the alarm again.
 """
 
 from __future__ import annotations
@@ -60,7 +62,7 @@ class SpaceAlarm:
         peers.serve(DISARM, self._disarm)
 
     def start(self) -> None:
-        """Take over an alarm from before a restart; call it after the node has started."""
+        """Adopt an alarm that was raised before a restart; call after the node has started."""
         if self.is_active():
             # The store's size at that alarm is unknown; infinity stands for that.
             self._raised_at = math.inf

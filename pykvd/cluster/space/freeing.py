@@ -1,7 +1,7 @@
 """Frees space in a member's store, by compacting its history and defragmenting its file.
 
-History is *expired* once it is older than the retention, and may then always go. An *early
-compaction* drops younger history too, and happens only if the member was told so.
+History is *expired* once it is older than the retention, and may then be compacted at any time. An
+*early compaction* drops younger history too, and happens only with --early-compaction.
 
 Invariant: one task at a time compacts, under `_compacting`, and only that task sets `holds_writes`.
 """
@@ -117,7 +117,7 @@ class Freeing:
         return self._is_sweeping() or self._may_compact(self._expired())
 
     async def compact_for(self, cost: int) -> None:
-        """Compact the history that may go, until a write of `cost` bytes fits.
+        """Compact expired history, and with early compaction more, until `cost` bytes fit.
 
         Other writes wait meanwhile, so that they do not take the room that is made.
         """
@@ -148,7 +148,7 @@ class Freeing:
         return used > max(CROWDED * capacity, self._compacted_to + GROWTH * capacity)
 
     async def compact_if_crowded(self) -> None:
-        """Compact the expired history of a crowded store, and if need be the older half."""
+        """If `is_crowded`, compact expired history, and the older half if that frees too little."""
         if not self.is_crowded():
             return
         async with self._compacting:
@@ -225,7 +225,7 @@ class Freeing:
             await self._defragment(margin=0 if self.watches_disk else margin)
 
     async def defragment_for_disk(self) -> None:
-        """Give space back to a full disk, if the file is mostly empty. Logs errors."""
+        """Defragment a mostly empty file to give its space back to a full disk. Logs errors."""
         if self._backend.size_in_use < min(self._backend.size / 2, self._free_bytes()):
             await self._defragment(margin=0)
 

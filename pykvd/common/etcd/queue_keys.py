@@ -19,8 +19,8 @@ PREFIX_MAX: Final = 512
 FREE_ITEMS: Final = 100
 QUEUE_WORK: Final = 101
 
-#: All keys of the queue NAME begin with NAME and this, followed by one of the parts below or by
-#: another that members need not know (`client/queues`).
+#: All keys of the queue NAME begin with NAME followed by FOLDER. The constants below are the
+#: subfolders that members interpret; `client/queues/layout.py` lists all of them.
 FOLDER: Final = b"#/"
 READY: Final = b"ready/"
 DUE: Final = b"due/"

@@ -1,8 +1,8 @@
-"""Hands the files that root's tools write in a user's directory over to that user.
+"""When a tool runs as root in a user's directory, gives the files that it writes to that user.
 
-A server changes no owner. The directory's user decides what the names in it lead to. So owners are
-changed only through descriptors of what this process has made, and links are checked before they
-are followed. For other users than root nothing here has an effect.
+The user could swap any name in that directory for a link to another file. So owners are changed
+only through descriptors of files that this process has created, and links are checked before they
+are followed. A server changes no owner, and for users other than root nothing here has an effect.
 
 On the way to files that it gives to a user, root follows another user's symbolic link only if that
 leads to the same user's own files. Under `sudo`, the caller's links count as root's.

@@ -106,10 +106,10 @@ def _blames_no_member(facts: Facts) -> bool:
 
 
 def _disarm(facts: Facts) -> str:
-    """The advice on how to end an alarm once its cause is gone.
+    """Return the advice on how to end an alarm once its cause is gone.
 
-    etcd never ends an alarm by itself. Whether pykvd does also depends on what raised the alarm,
-    which no member reports.
+    etcd never ends an alarm by itself. pykvd does for some causes, but members do not report the
+    cause, so the advice must fit both cases.
     """
     if any(each.release.startswith("etcd") for each in facts.members):
         return "to end the alarm, run `pykvctl alarm disarm`"

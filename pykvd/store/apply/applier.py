@@ -377,7 +377,7 @@ class Applier:
         return (yield from txn.run_in_steps(self.store, branch, self._writer, budget))
 
     def _take(self, request: TakeOp, budget: Budget) -> Work[list[bytes]]:
-        """Run a take like any Txn, except that its many deletions are one operation."""
+        """Apply a queue worker's take like a Txn, but delete all its keys in one operation."""
         ops = request.success
         txn.check_ops(self.store, ops[request.moved :], [], self._writer, None)
         if self.quotas.by_prefix:
@@ -387,7 +387,8 @@ class Applier:
         self._writer.delete(request.deleted)
         branch = txn.Branch(succeeded=True, ops=ops, nested=[])
         pieces = yield from txn.run_in_steps(self.store, branch, self._writer, budget)
-        # The first piece is `succeeded`. The take's own response replaces the moves' pieces.
+        # The response's first piece is the field `succeeded`. Replace the pieces of the marker
+        # puts, which follow it, by the response that `taking` has prepared.
         rest = pieces[1 + request.moved :]
         del pieces[1:]
         budget.keep(pieces, request.response)
@@ -552,7 +553,7 @@ class Applier:
         return b""
 
     def _recover(self, skip: Skip) -> None:
-        # The revisions of a migration must stay those of its source.
+        # Skip no revisions during a migration, whose revisions must equal those of its source.
         if self.cluster.level < Level.V0_16 or self.migration.active:
             return
         revision = self.store.revision

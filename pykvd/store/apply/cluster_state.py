@@ -17,12 +17,12 @@ NO_MEMBER: Final = 0
 
 
 class Skip(NamedTuple):
-    """Asks a recovered cluster to skip the revisions that others may have given out."""
+    """Asks a restored or forced cluster to skip revisions that the old one may have used."""
 
     clock: int
-    """The proposer's clock as a revision."""
+    """The proposer's wall-clock time, converted by `recoveries.clock_revision`."""
     restored: int = 0
-    """The revision of a restored store, which skips only from there; 0 for a forced cluster."""
+    """The revision at which a restored store must still be for the skip; 0 in a forced cluster."""
 
 
 def identity_request(

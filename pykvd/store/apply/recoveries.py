@@ -1,9 +1,10 @@
 """Lets a recovered cluster begin above all revisions that an earlier cluster has given out.
 
 A cluster is *recovered* if it was restored from a backup, or forced from one survivor. Its data
-cannot show how far the lost cluster got, or another recovery from the same data. So the entry that
-gives it its identity carries the proposer's clock as a revision, and the store skips to there. The
-clock counts faster than any cluster writes.
+cannot show which revisions the lost cluster used, or an earlier recovery from the same data. So the
+log entry that gives the cluster its identity also carries the proposer's wall-clock time, converted
+to a revision, and the store skips to that revision. The clock advances by 100,000 revisions a
+second, faster than any cluster writes.
 """
 
 from collections.abc import Callable, Mapping
@@ -39,9 +40,10 @@ class Recovery(NamedTuple):
     def followed_by(self, floor: int, clock: int) -> "Recovery":
         """Return the next recovery of the same data, which begins at `floor` or higher.
 
-        That is usually at the clock. But for some hours after a recovery the floor of the next is
-        ahead of the clock, and two attempts would both begin there. So the floor advances too, at
-        half the clock's rate, until the clock has overtaken it.
+        A recovery usually begins at the clock. But for some hours after one recovery, the floor of
+        the next is ahead of the clock, and two separate recoveries would both begin at that floor
+        and share revisions. So the floor also advances with time, at half the clock's rate, until
+        the clock overtakes it.
         """
         clock = max(clock, self.clock)
         if self.revision:
@@ -67,12 +69,13 @@ class Recoveries:
     def is_just_restored(self) -> bool:
         """Whether the store is still at the revision to which a restore has raised it.
 
-        This is no replicated state: the members may have been restored by different releases.
+        Members can disagree on this, because they may have been restored by different releases. So
+        applying an entry must not depend on it.
         """
         return self._bumped_to == self._store.revision
 
     def begin(self, floor: int, clock: int) -> None:
-        """Skip to a recovered cluster's first revision, by a marker's two records (`gaps.py`)."""
+        """Skip to a recovered cluster's first revision, and record the gap (see `gaps.py`)."""
         store = self._store
         before = store.revision
         self.last = self.last.followed_by(floor, clock)

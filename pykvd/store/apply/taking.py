@@ -1,8 +1,9 @@
 """Works out what a *take* changes: a worker's write that ends finished jobs and takes new ones.
 
 `Take` in protos/writes.proto describes the request. A job has a payload and one *marker*, a small
-key whose place is the job's state. The request's Txn gives only the prefixes of those keys; this
-module completes them from the store. Its results are part of feature level 7.
+key whose prefix shows the job's state. The request's Txn gives only the prefixes of those keys, and
+this module finds the keys in the store. All members must compute the same result, so changing it
+needs a feature level above 7.
 """
 
 from typing import Final, NamedTuple

@@ -1,8 +1,9 @@
-"""Tells a pruning, the leader's or that of `backup prune`, on which snapshots it may rely.
+"""Decides which snapshots a pruning may rely on, for the leader and for `backup prune`.
 
-Only a whole read counts. If something is due, and no snapshot that stays has passed one, the leader
-reads the newest, which will stay longest: downloads cost money. In a directory, and for the
-command, the snapshot with which the window begins is read instead.
+A snapshot counts as good only after it has been read back whole. If objects are due for deletion
+and no remaining snapshot is known to be good, the leader reads the newest one: downloads cost
+money, and that snapshot stays longest. For an archive in a directory, and for the command, the
+snapshot at the start of the retention window is read instead.
 
 If the object store denies reads, the pruning trusts unread snapshots. Otherwise such an archive
 would grow for ever.
@@ -35,7 +36,7 @@ class SnapshotReads:
         self._size_max = inf
 
     def end_reads(self, above_bytes: float = 0) -> None:
-        """At a stop, make the reads of snapshots above a size, or of all, raise ReadEndedError."""
+        """Make reads of snapshots larger than `above_bytes` raise ReadEndedError; for a stop."""
         self._size_max = above_bytes
 
     def check(self, snapshot: Archived, *, whole: bool = True, again: bool = False) -> Finding:

@@ -71,8 +71,9 @@ RECEIPT_KEY = b"receipt/"
 #: Table `meta`: the revision to which the last restore raised the store, in decimal; absent after
 #: an exact restore.
 RESTORED_KEY = b"restored_to"
-#: Table `meta`, from format 7 on: the revision at which the last recovered cluster began, a space,
-#: and its clock then (`apply/recoveries.py`).
+#: Table `meta`, from format 7 on: two decimal numbers with a space between them. They are the
+#: revision at which the last recovered cluster began, and its `clock_revision` at that moment
+#: (`apply/recoveries.py`).
 RECOVERY_KEY = b"recovery"
 
 

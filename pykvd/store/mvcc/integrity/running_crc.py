@@ -72,7 +72,8 @@ class Digest:
         self.origin = self.origin or first
         crc = self.newest.crc
         start = 0
-        # Go from record to record, since a recovery may skip billions of steps between two.
+        # Find each checkpoint from the next record instead of counting in steps of STEP: a recovery
+        # may skip billions of revisions between two records.
         while start < len(ids):
             revision = ids[start] >> MAIN_SHIFT
             boundary = revision - revision % STEP + STEP - 1
