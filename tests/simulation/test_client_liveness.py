@@ -1,4 +1,4 @@
-"""Our client beside a broken minority: one delay, then none (bounds: ADR 18)."""
+"""With a minority of members broken, the client is delayed once at most (bounds: ADR 18)."""
 
 from __future__ import annotations
 

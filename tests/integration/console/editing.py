@@ -1,4 +1,4 @@
-"""The steps of the console's dialogs, for tests that go through them."""
+"""Helpers that fill in and confirm the console's dialogs in a browser test."""
 
 from tests.integration.console.browser import press, reload
 

@@ -1,4 +1,4 @@
-"""When a login ends, nothing that its user has seen remains; only that user goes on."""
+"""After a login ends the console shows none of its data, and only the same user can resume."""
 
 from contextlib import nullcontext
 

@@ -1,4 +1,4 @@
-"""Rescues work to their end: a deleted folder, an action of the console, and a full cluster."""
+"""The console can restore a deleted folder, undo its own actions, and free a full cluster."""
 
 import json
 from contextlib import suppress

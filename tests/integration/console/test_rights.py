@@ -1,4 +1,4 @@
-"""Granting and revoking in the console, and what new rights do to its pages."""
+"""Granting and revoking permissions in the console, and how open pages follow such changes."""
 
 import pytest
 

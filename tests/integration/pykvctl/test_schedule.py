@@ -1,4 +1,4 @@
-"""`pykvctl schedule` beside the library's schedules, on both servers."""
+"""`pykvctl schedule` reports the schedules that the library runs, on pykvd and on etcd."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""The guide's rollback after the level was raised, on a host that is a directory."""
+"""Runs the rollback of docs/upgrading.md after a raised level; a directory plays the host."""
 
 import shlex
 import subprocess

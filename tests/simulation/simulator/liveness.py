@@ -1,7 +1,7 @@
 """The liveness mode: after the faults only a majority is healed, and all its calls must finish.
 
-The idea is TigerBeetle's ("Simulation Testing For Liveness", 2023): a run that heals everything
-hides each wait that only the return of a broken member ends. The bounds are those of
+The idea is TigerBeetle's ("Simulation Testing For Liveness", 2023). A run that heals all members
+cannot find a call that hangs until a broken member returns. The time bounds are those of
 docs/adr/0018-fast-elections.md.
 """
 

@@ -1,6 +1,7 @@
-"""Members of 0.15 and of today's release, which an operator upgrades and takes back.
+"""Simulates an operator who upgrades members from 0.15 to this release, and rolls them back.
 
-A member of 0.15 is today's node that knows no level above 6. It is a violation if it meets one.
+A member of 0.15 is simulated by the present code, limited to feature level 6. The run fails if such
+a member meets a higher level.
 """
 
 from __future__ import annotations

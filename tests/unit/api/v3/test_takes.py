@@ -1,4 +1,4 @@
-"""What a member checks of a take, and whom it wakes for a queue's work."""
+"""How a member validates a queue worker's take, and which idle workers it wakes for a job."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""Members with and without `take`, on virtual time."""
+"""Fixtures: members on virtual time, at feature levels with and without a queue's `take`."""
 
 import pytest
 

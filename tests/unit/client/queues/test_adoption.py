@@ -1,4 +1,4 @@
-"""The items of earlier releases, and other keys under a queue's name; on virtual time."""
+"""A queue takes over the jobs of earlier releases, and leaves other keys alone; virtual time."""
 
 import asyncio
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Tools that know nothing of queues leave no job stuck; on virtual time."""
+"""No job gets stuck after tools that know nothing of queues have changed its keys."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The queues that 0.14.1 and 0.15.0 have stored open whole (`tests/data/queues`)."""
+"""Queues recorded from 0.14.1 and 0.15.0 (`tests/data/queues`) lose no job in this release."""
 
 import json
 from collections import Counter

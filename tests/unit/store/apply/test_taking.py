@@ -1,4 +1,4 @@
-"""A take does what the Txn with all its keys would do."""
+"""A queue worker's take has the same effect as an ordinary Txn that names each of its keys."""
 
 from contextlib import closing
 

@@ -1,4 +1,4 @@
-"""Claims: one worker at a time has a job, which leaves only finished or as a dead letter."""
+"""Model of `claim`: a job has one worker at a time, and ends finished or as a dead letter."""
 
 from collections import defaultdict
 from contextlib import suppress

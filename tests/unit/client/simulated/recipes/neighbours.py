@@ -1,4 +1,4 @@
-"""A queue adopts the free items of earlier releases, and spares all else under its name."""
+"""Model of adoption: a queue takes unclaimed jobs of earlier releases, and no other keys."""
 
 import asyncio
 from contextlib import suppress

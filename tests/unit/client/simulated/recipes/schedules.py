@@ -1,4 +1,4 @@
-"""`schedule` with one length, or with the cron expressions of two releases of a program."""
+"""Model of `schedule`: with a fixed period, or with two cron expressions in use at once."""
 
 import json
 import threading

@@ -1,4 +1,4 @@
-"""`work`: workers with several slots, with results, and with jobs that have names."""
+"""Model of `work`: concurrent handlers, stored results, and named jobs."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""Conditional writes, batches, undo, revert: each says truly what it has done."""
+"""Model of conditional writes, batches, undo and revert: each result matches what was written."""
 
 import asyncio
 from contextlib import suppress
