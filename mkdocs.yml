@@ -109,7 +109,6 @@ nav:
               - HTTP proxies: reference/http-proxies.md
               - Command line: reference/cli-details.md
               - Guarantees: reference/guarantees-details.md
-              - Limits: reference/limits-details.md
               - Operating: reference/operating-details.md
               - Monitoring: reference/monitoring-details.md
               - Security: reference/security-details.md

@@ -159,7 +159,7 @@ class SemaphoreMismatch(FailedPrecondition):
 
 
 class NameConflict(FailedPrecondition):
-    """A double barrier has found a data key under its name."""
+    """A double barrier or a schedule has found another program's data under its name."""
 
     text = HOLDER_IN_QUEUE
 

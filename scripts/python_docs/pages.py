@@ -43,6 +43,7 @@ OBVIOUS = (
     "- `end`: the first key after the range.",
     "- `prefix`: all keys that begin with `key`.",
     "- `revision`: as it was at this revision; 0 for now.",
+    "- `prev_kv`: return the previous key and value.",
     "- `timeout`: seconds.",
 )
 #: What every asyncio declaration or description has in place of the blocking one's words.

@@ -1,4 +1,8 @@
-"""Lease renewals that the leader serves from memory, for its own clients and its followers'."""
+"""Lease renewals that the leader serves from memory, for its own clients and its followers'.
+
+A follower sends many renewals to the leader in one request, and the leader checks their
+permissions. A renewal that must wait or fail is then sent again on its own.
+"""
 
 import asyncio
 from collections import deque

@@ -4,4 +4,13 @@ Start reading at `node` (the parts) and `driver` (the I/O of Raft), then follow 
 `write` or `read`. `raft_events`, `peer_events` and `apply_events` call the parts. `leader` has what
 only a leader does, `reconfigurer` changes the membership, and `snapshot_transfer` helps a member
 that is behind.
+
+`Node.writes`, `Node.reads` and `Node.leader` build the parts in `write`, `read` and `leader`.
+`observation` measures requests and writes the audit log. Services mostly use these parts:
+
+- `LocalMember`: this member's ids, settings and role.
+- `Applier`: the replicated state, which is the store, leases, users and members.
+- `Proposals`: the way of a write.
+- `LocalReads`: the wait before a linearizable read.
+- `Peers`: calls to other members, and their handlers.
 """

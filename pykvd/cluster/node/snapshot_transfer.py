@@ -1,4 +1,9 @@
-"""Snapshots between members: streams the store's state to a peer, installs a received one."""
+"""Snapshots between members: streams the store's state to a peer, installs a received one.
+
+The sender checks each page as it copies it (`mvcc/backend/copying.py`), and the receiver checks and
+indexes the file as it grows (`mvcc/incoming_snapshot.py`). The receiver installs the copy before it
+marks its log, so that after a crash the store is never behind the log.
+"""
 
 import asyncio
 from collections.abc import Callable

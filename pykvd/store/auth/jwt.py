@@ -41,6 +41,7 @@ REMEMBERED = 4096
 HMAC_SECRET_BYTES = 32
 VERIFY_ONLY = Code.UNKNOWN, "auth: token signing attempted with verify-only key"
 
+#: The claim that binds a token to the ID of the cluster that issued it; other issuers may omit it.
 _CLUSTER_CLAIM = "pykvd_cluster"
 _MAX_REVISION = (1 << 64) - 1
 # Turn off PyJWT's checks of the other registered claims: etcd checks only the expiry and "not

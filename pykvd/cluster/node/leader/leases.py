@@ -1,4 +1,9 @@
-"""The leader's work for leases: revoke expired ones, record the remaining time of the others."""
+"""The leader's work for leases: revoke expired ones, record the remaining time of the others.
+
+The leader records a lease's remaining time after a tenth of it has passed, soon after an election,
+and at a graceful stop. A renewal first removes that record, so the next leader may deduct the time
+that has passed since a record was made.
+"""
 
 import asyncio
 import math
