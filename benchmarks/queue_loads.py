@@ -20,7 +20,7 @@ from pykvd.client import AsyncClient, Client
 
 VALUE: Final = b"v" * 256
 CALLS_MAX: Final = 500
-"""The most single calls that one row times."""
+"""The most calls that are timed for one row of results, when calls are made one by one."""
 BESIDE: Final = 200
 """The number of jobs that are timed while the queue also holds delayed jobs or dead letters."""
 _MESSAGES: Final = re.compile(r"^grpc_server_msg_received_total\S* (\S+)$", re.MULTILINE)

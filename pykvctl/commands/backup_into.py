@@ -58,9 +58,9 @@ class WriteBack:
     ) -> None:
         """Connect to the cluster at the endpoints `into`, and note its revision.
 
-        An existing key is left alone if it lies below none of `folders` and only shares a prefix
-        with one, as /app-prod/ does with /app. Only `prune` deletes the keys that the archive
-        lacks.
+        Each prefix in `folders` is taken as a folder: for /app, an existing key such as
+        /app-prod/db is left alone, although it has the prefix. Keys that the archive lacks are
+        deleted only with `prune`.
         """
         self._folders = folders
         self._neighbour = b""

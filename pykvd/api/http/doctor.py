@@ -133,8 +133,8 @@ class Doctor:
     async def answer(self, exchange: Exchange) -> Response:
         """Serve `/doctor`, the cluster's diagnosis; anonymous callers get one from public data.
 
-        That data is what `/health`, `/metrics` and `/doctor/listeners` show. The verdict names only
-        prefixes that the caller may read.
+        Public data is what `/health`, `/metrics` and `/doctor/listeners` show. The diagnosis names
+        only prefixes that the caller may read.
         """
         if exchange.head.method != "GET":
             return method_not_allowed("GET")

@@ -108,7 +108,7 @@ class Acquisition(BaseAcquisition[R]):
 
     @staticmethod
     def tenure_of_call() -> tenures.Tenure:
-        """Return the tenure (see `tenures`) of the calling task, even if another runs the call."""
+        """Return the `Tenure` of the calling task, even if `wait_for` runs the call in another."""
         call = _calls.get(_running())
         return call.tenure if call else tenures.begin()
 

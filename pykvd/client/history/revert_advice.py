@@ -1,4 +1,4 @@
-"""Advises the `revert` that would restore what the undo of a prefix has left out."""
+"""Suggests a `revert` command for the keys that the undo of a prefix could not restore."""
 
 from __future__ import annotations
 

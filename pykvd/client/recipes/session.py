@@ -217,6 +217,7 @@ class Session(Generic[L]):
         except GeneratorExit:
             raise
         except BaseException as failure:
+            # After a timeout or an interrupt the lease may still exist, so keep trying to revoke.
             if not (isinstance(failure, errors.LeaseNotFound) or was_refused(failure)):
                 yield from undo(self.engine, revoke, failure)
             self._owed = None

@@ -53,7 +53,7 @@ class Pace:
         self._backoff = 0.0
 
     def outlast(self, error: Exception) -> Plan[None]:
-        """Log a transient error and sleep, twice as long as the last time; raise other errors."""
+        """Log a transient error and back off exponentially; re-raise any other error."""
         if not is_transient(error):
             raise error
         jobs_logger().warning("%s is waiting for the store: %s", self._what, str(error))

@@ -1,4 +1,4 @@
-"""The text that is stored for an exception of a program's job or scheduled run."""
+"""Formats the exception of a job or scheduled run for storing, without the secrets of URLs."""
 
 from __future__ import annotations
 

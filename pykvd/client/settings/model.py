@@ -121,7 +121,7 @@ class SettingsModel(Generic[M]):
         try:
             return self._checked_writes(stored, changes, by_alias=False)
         except ValueError:
-            # A model inside a `BaseSettings` is read only by its aliases.
+            # Try again with aliases, because `BaseSettings` reads a nested model only by those.
             with suppress(ValueError):
                 return self._checked_writes(stored, changes, by_alias=True)
             raise

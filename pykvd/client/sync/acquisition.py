@@ -102,6 +102,7 @@ class Acquisition(BaseAcquisition[R]):
                 return result
             return self._run_in_thread(plan, result.step)
         except BaseException:
+            # Any error or interrupt may have left the lease granted, and with it the lock held.
             if not self.abandoned:
                 self.abandon()
             raise

@@ -235,8 +235,9 @@ class Freeing:
         free_pages = backend.size - backend.size_in_use
         if not (self._applier.space_exceeded and backend.removed_records):
             return free_pages
-        # Small records that a compaction removes from between live ones free no page. Their share
-        # of all records is a rough measure, so it counts only while writes are stopped anyway.
+        # Removing small records from between live ones frees no page, so `free_pages` misses that
+        # waste. Estimate it from the share of removed records. That estimate is rough, so it is
+        # used only while writes are stopped anyway.
         records = backend.removed_records + len(self._store.index.live)
         return max(free_pages, backend.size * backend.removed_records / records)
 

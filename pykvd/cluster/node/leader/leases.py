@@ -304,8 +304,9 @@ class Confirmation:
         self._raft = driver.raft
         self._process = driver.process_soon
         self._timeout = local.config.election_timeout
-        # The grace period that this member expects of its successor. A successor that is the
-        # only member adds just an election timeout, even if that is shorter.
+        # The grace period that the next leader is expected to add to each lease. If that leader is
+        # the only member, it adds just one election timeout, even if that is less than
+        # LEAST_GRACE_S.
         self._expected_grace = min(self._timeout, LEAST_GRACE_S)
         #: The seconds after which the leader asks for the next confirmation.
         self.interval = RECONFIRM_SHARE * self._expected_grace
