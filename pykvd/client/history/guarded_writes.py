@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING
 from pykvd.client import errors
 from pykvd.client.core import methods
 from pykvd.client.core.failures import kind_of
+from pykvd.client.history.differences import Difference
 from pykvd.common.status import Code
 from pykvd.pb import rpc_pb2 as rpc
+from pykvd.pb.kv_pb2 import KeyValue
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -17,7 +19,6 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.methods import Method, Req, Resp
     from pykvd.client.core.steps import Plan
-    from pykvd.client.history.differences import Difference
     from pykvd.common.clocks import Duration
 
 #: The most keys and bytes to write in one transaction; by default, servers allow 128 operations and
@@ -121,13 +122,26 @@ class GuardedWrites:
         return response.succeeded
 
     def _put(self, put: rpc.PutRequest, revision: int) -> Plan[bool]:
-        """Put a value too large for a conditional Txn, if a read first shows its key unchanged."""
-        read = rpc.RangeRequest(key=put.key, keys_only=True)
-        found = (yield from self._call(methods.RANGE, read)).kvs
-        if (found[0].mod_revision if found else 0) != revision:
+        """Put a value that is too large for a conditional Txn, if its key is still at `revision`.
+
+        Reads before and after the Put stand in for the condition. If the Put has replaced another
+        client's change, that change is written again.
+        """
+        if _modified((yield from self._read(put.key))) != revision:
             return False
-        yield from self._call(methods.PUT, put)
-        return True
+        written = (yield from self._call(methods.PUT, put)).header.revision
+        replaced = yield from self._read(put.key, written - 1)
+        if _modified(replaced) == revision:
+            return True
+        lease = replaced.lease if replaced else 0
+        own = KeyValue(key=put.key, mod_revision=written, lease=lease)
+        yield from self._commit([Difference(own, replaced)])
+        return False
+
+    def _read(self, key: bytes, revision: int = 0) -> Plan[KeyValue | None]:
+        request = rpc.RangeRequest(key=key, revision=revision)
+        found = (yield from self._call(methods.RANGE, request)).kvs
+        return found[0] if found else None
 
     def _call(self, method: Method[Req, Resp], request: Req) -> Plan[Resp]:
         """Make a call; a request above the client's limit fails like one above the server's."""
@@ -142,6 +156,10 @@ class GuardedWrites:
 def request_bytes(key: bytes, value: bytes) -> int:
     """Return the most bytes that a guarded write of this pair adds to a request."""
     return 2 * len(key) + len(value) + OVERHEAD_BYTES
+
+
+def _modified(pair: KeyValue | None) -> int:
+    return pair.mod_revision if pair else 0
 
 
 def _is_too_large(error: errors.EtcdError) -> bool:
