@@ -1,7 +1,8 @@
 """What a forked child does with the descriptors that it inherits.
 
-A child must not hold a server's lock, ports and connections, or no new server could start. A child
-that becomes a daemon closes all descriptors, and its own files then get their numbers.
+A child must not hold a server's lock, ports and connections, or no new server could start. A
+program that becomes a daemon closes all descriptors, with or without a fork, and its own files then
+get their numbers.
 """
 
 import atexit
@@ -9,7 +10,7 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from pykvd.common.platforms import after_fork, socket_status
+from pykvd.common.platforms import after_fork, file_status
 from pykvd.common.weak import WeakKeys, WeakValues
 
 if TYPE_CHECKING:
@@ -21,7 +22,7 @@ _kept_files: "WeakKeys[object, OpenFile]" = WeakKeys()
 
 
 class OpenFile:
-    """An open descriptor, with the `stat` result by which a forked child recognizes its file."""
+    """An open descriptor, with the `stat` result that tells whether it is still that file's."""
 
     def __init__(self, descriptor: int, status: os.stat_result) -> None:
         self.descriptor = descriptor
@@ -35,25 +36,45 @@ class OpenFile:
 
     def is_open(self) -> bool:
         """Whether the descriptor still refers to the recorded file."""
-        if not self.is_inherited:
-            return self.descriptor >= 0
+        return self._is_at(self.descriptor)
+
+    def _is_at(self, descriptor: int) -> bool:
         try:
-            return os.path.samestat(os.fstat(self.descriptor), self.status)
+            status = file_status(descriptor)
         except OSError:
             return False
+        return status is not None and os.path.samestat(status, self.status)
 
     def close(self) -> None:
         """Close the descriptor, unless its number now belongs to another file."""
-        if self.is_open():
-            descriptor, self.descriptor = self.descriptor, -1
+        descriptor, self.descriptor = self.descriptor, -1
+        if self._is_at(descriptor):
             os.close(descriptor)
 
 
 def keep_in_forks(sock: "socket") -> None:
     """Arrange that a forked child gives up this socket at once, but never closes its number."""
-    if status := socket_status(sock.fileno()):
+    if status := file_status(sock.fileno()):
         _kept_files[sock] = OpenFile(sock.fileno(), status)
         _kept[id(sock)] = sock
+
+
+def close_kept(sock: "socket") -> None:
+    """Close a socket of `keep_in_forks`, unless its number now belongs to another file."""
+    _forget_if_replaced(sock)
+    sock.close()
+
+
+def _forget_if_replaced(sock: "socket") -> None:
+    if sock.fileno() >= 0 and (file := _kept_files.get(sock)) and not file.is_open():
+        sock.detach()
+
+
+@atexit.register
+def _forget_replaced() -> None:
+    """While Python exits, it closes the sockets that are left before it flushes some files."""
+    for sock in _kept.values():
+        _forget_if_replaced(sock)
 
 
 def close_in_forks(holder: object) -> None:

@@ -84,8 +84,8 @@ def after_fork(in_child: Callable[[], object]) -> None:
         os.register_at_fork(after_in_child=in_child)
 
 
-def socket_status(descriptor: int) -> os.stat_result | None:
-    """Return a socket's `fstat`, by which a forked child recognizes it; None on Windows."""
+def file_status(descriptor: int) -> os.stat_result | None:
+    """Return the `fstat` of an open file or socket; None on Windows, where sockets are no files."""
     return None if WINDOWS else _fstat(descriptor)
 
 

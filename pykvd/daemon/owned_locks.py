@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import posix  # the tests of an application may patch `os.fstat`
 import struct
 import threading
 import weakref
@@ -16,10 +17,10 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pykvd.client.runtime.forking import OwningProcess, PerProcess
+from pykvd.client.runtime.forking import PerProcess
 from pykvd.client.runtime.log import logger
 from pykvd.common import platforms
-from pykvd.common.forks import close_in_forks
+from pykvd.common.forks import OpenFile, close_in_forks
 from pykvd.common.formats import DAEMON_HOLDINGS
 
 if TYPE_CHECKING:
@@ -63,7 +64,7 @@ class OwnedLocks(PerProcess):
         self._check_process()
         try:
             with self._lock:
-                while self._file is None:
+                while self._file is None or self._file.fileno() < 0:
                     with suppress(BlockingIOError):
                         # Retry if the daemon removed the new file before this process locked it.
                         self._file = _LockFile(self._home)
@@ -94,9 +95,9 @@ class _LockFile:
 
     def __init__(self, home: Path) -> None:
         self._path = home / f"{PREFIX}{platforms.urandom(8).hex()}"
-        self._owner = OwningProcess()
         self._records: deque[tuple[int, Callable[[], bool]]] = deque()
-        self._fd = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
+        descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
+        self._file = OpenFile(descriptor, posix.fstat(descriptor))
         close_in_forks(self)
         _files.add(self)
         try:
@@ -109,20 +110,21 @@ class _LockFile:
         # Ignore a failure, because some file systems have no modes.
         with suppress(OSError):
             # Let the daemon read the file, also if root uses the daemon of another user.
-            os.fchmod(self._fd, 0o644)
+            os.fchmod(self._file.descriptor, 0o644)
         # Use `flock`, because a `lockf` lock ends when the process closes any descriptor of the
         # file, as it would when copying the folder.
-        fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(self._file.descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         if not self._path.exists():
             raise BlockingIOError
 
     def fileno(self) -> int:
-        return self._fd
+        """The file's descriptor; -1 once it is closed, also by the program itself."""
+        return self._file.descriptor if self._file.is_open() else -1
 
     def write(self, record: bytes, has_ended: Callable[[], bool]) -> None:
         number = self._free_number()
         self._records.append((number, has_ended))
-        os.pwrite(self._fd, record, number * RECORD.size)
+        os.pwrite(self._file.descriptor, record, number * RECORD.size)
 
     def _free_number(self) -> int:
         records = self._records
@@ -133,10 +135,11 @@ class _LockFile:
         return len(records)
 
     def close(self) -> None:
-        if self._fd < 0 or self._owner.inherited or not all(ended() for _, ended in self._records):
+        if self._file.descriptor < 0 or self._file.is_inherited:
+            return
+        if not all(ended() for _, ended in self._records):
             return
         with suppress(OSError):
             self._path.unlink()
-        descriptor, self._fd = self._fd, -1
         _files.discard(self)
-        os.close(descriptor)
+        self._file.close()

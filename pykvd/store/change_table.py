@@ -10,6 +10,7 @@ import atexit
 import fcntl
 import mmap
 import os
+import posix  # the tests of an application may patch `os.fstat`
 import socket
 import struct
 import weakref
@@ -18,6 +19,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from pykvd.common import formats
+from pykvd.common.forks import OpenFile
 from pykvd.common.platforms import after_fork
 from pykvd.common.seccomp import memory_file
 from pykvd.common.weak import WeakValues
@@ -71,7 +73,8 @@ class ChangeTable:
             os.close(descriptor)
             raise
         _mappings[id(memory)] = memory
-        self._finalizer = weakref.finalize(self, _release, descriptor, memory, os.getpid())
+        file = OpenFile(descriptor, posix.fstat(descriptor))
+        self._finalizer = weakref.finalize(self, _release, file, memory)
         self._finalizer.atexit = False
         self.slots = memoryview(memory).cast("q")[1:]
 
@@ -143,9 +146,9 @@ def receive(connection: socket.socket, size: int) -> tuple[bytes, ChangeTable | 
     return data, None
 
 
-def _release(descriptor: int, memory: mmap.mmap, owner: int) -> None:
-    if os.getpid() == owner:
-        os.close(descriptor)
+def _release(file: OpenFile, memory: mmap.mmap) -> None:
+    if file.is_open() and not file.is_inherited:
+        file.close()
     else:
         _kept.append(memory)
 

@@ -23,6 +23,7 @@ from pykvd.client.wire.limits import (
     SILENT,
 )
 from pykvd.common import clocks
+from pykvd.common.forks import close_kept
 from pykvd.common.platforms import LONGEST_WAIT_S, POLLIN, POLLOUT, new_poll
 from pykvd.common.status import DEADLINE, Code
 from pykvd.net.transport.client_call import Call, no_listener, timeout_text
@@ -440,4 +441,4 @@ class Connection:
         if self._core.lost and not self._core.calls and not self._leading:
             self._core.close(self._core.lost)
             for sock in self.sockets:
-                sock.close()
+                close_kept(sock)

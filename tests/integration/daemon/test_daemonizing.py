@@ -5,13 +5,15 @@ import pytest
 from tests.integration.daemon.processes import output, python
 
 FILES = 16
-#: The parent waits, so that the test learns how the child has ended.
-DAEMONIZE = """
+OPEN = """
 import gc, socket
 db = pykvd.open(path, timeout=60)
 db.put("k", "before")
 with db.lock("lock"):
     db.get("k")
+"""
+#: The parent waits, so that the test learns how the child has ended.
+DAEMONIZE = f"""{OPEN}
 if child := os.fork():
     db.close()
     sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
@@ -37,6 +39,13 @@ USES = {
 @pytest.mark.parametrize("use", USES)
 def test_an_inherited_client_leaves_the_files_of_a_daemonized_program_alone(path, use):
     program = DAEMONIZE + WRITE.format(files=FILES, use=USES[use])
+    output(*python(program, path), cwd=path.parent)
+    assert [each.read_text() for each in path.parent.glob("*.log")] == ["a line"] * FILES
+
+
+@pytest.mark.parametrize("use", [each for each in USES if each != "collection"])
+def test_a_client_leaves_the_files_alone_of_a_program_that_closed_all_without_a_fork(path, use):
+    program = f"{OPEN}os.closerange(3, 1024){WRITE.format(files=FILES, use=USES[use])}"
     output(*python(program, path), cwd=path.parent)
     assert [each.read_text() for each in path.parent.glob("*.log")] == ["a line"] * FILES
 
@@ -84,9 +93,7 @@ db.put("k", "after")
 
 def test_a_child_keeps_the_files_of_a_program_that_closed_all_descriptors_without_a_fork(path):
     """A daemon under systemd does not detach, and may fork workers later."""
-    program = f"""
-db = pykvd.open(path, timeout=60)
-db.put("k", "before")
+    program = f"""{OPEN}
 os.closerange(3, 1024)
 files = [open(f"{{number}}.log", "wb", buffering=0) for number in range({FILES})]
 if os.fork():
