@@ -33,6 +33,9 @@ HEAD_CHARS = 1000
 BINARY_KEY = "base64:"
 #: Longer keys are written behind a `?`, which YAML needs for keys of more than 1024 characters.
 SIMPLE_KEY_CHARS = 250
+#: The comments around a YAML export. YAML has no end of its own, so a part would look whole.
+YAML_BEGIN = "# begin of pykvctl export"
+YAML_END = "# end of pykvctl export"
 
 _PATH = re.compile(rb"/[\w./-]*")
 _NOT_YAML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x84\x86-\x9f\ufffe\uffff]")
@@ -51,9 +54,12 @@ def write_pairs(pairs: Iterable[tuple[bytes, bytes]], form: str) -> Iterator[str
         elif form == "json":
             yield f"{'{' if count == 1 else ','}\n  {_json_name(key)}: {_json(value)}"
         else:
-            yield f"{_yaml_key(key)}: {_yaml_value(value)}\n"
+            begin = f"{YAML_BEGIN}\n" if count == 1 else ""
+            yield f"{begin}{_yaml_key(key)}: {_yaml_value(value)}\n"
     if form == "json" and count:
         yield "\n}\n"
+    elif form == "yaml" and count:
+        yield f"{YAML_END}\n"
     elif form != "jsonl" and not count:
         yield "{}\n"
 
@@ -189,6 +195,8 @@ class _YamlSource:
         self._unparsed = 0
         #: Lines such as `color: #ff0000`, where YAML takes the value for a comment.
         self.commented: set[int] = set()
+        #: How many exports have begun, less those that have ended.
+        self.open_exports = 0
 
     def parsed(self, line: int) -> None:
         """Reset the count of buffered text, because the YAML parser has produced an event.
@@ -208,8 +216,10 @@ class _YamlSource:
             self._unparsed += len(text)
         if found := _NOT_YAML.search(text):
             raise KeyFileError(self.line, f"the character {quote(found[0])} needs an escape")
-        if "#" in text and _COMMENT_AS_VALUE.search(text):
-            self.commented.add(self.line)
+        if "#" in text:
+            if _COMMENT_AS_VALUE.search(text):
+                self.commented.add(self.line)
+            self.open_exports += {YAML_BEGIN: 1, YAML_END: -1}.get(text.rstrip(), 0)
         return text
 
 
@@ -260,3 +270,6 @@ def _read_yaml(source: _YamlSource, dump: Dump) -> Iterator[Pair]:
         raise KeyFileError(mark.line + 1 if mark else source.line, str(error.problem)) from None
     except (yaml.YAMLError, UnicodeError):
         raise KeyFileError(source.line, "invalid character") from None
+    if source.open_exports > 0:
+        text = f"the export is cut off; if it is whole, append the line `{YAML_END}`"
+        raise KeyFileError(source.line, text)

@@ -297,6 +297,7 @@ GOOD = b'{"key": "/bad/a", "value": "1"}'
         ("a.json", b'{"/bad/a": 1,\n"/x": ""}', "line 2: /x is not below"),
         ("a.json", b'{"/bad/a": 1,\n\n}', "line 3: expected text"),
         ("a.yaml", b"/bad/a: 1\n/bad/b:\n  c: 2\n", "line 2: a value must be text"),
+        ("a.yaml", b"# begin of pykvctl export\n/bad/a: 1\n", "line 2: the export is cut off"),
         ("a.yaml", b"/bad/a: 1\n---\n/bad/b: 2\n", "line 3: a second document"),
         ("a.yaml", b"/bad/a: ''  #x\n/bad/b: #ff0000\n", "line 2: # begins a comment"),
         ("a.yaml", b"/bad/a: &x ''\n/bad/c: &y 1\n/bad/b: &word\n", "line 3: & begins an anchor"),

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import resource
 import signal
 import subprocess
@@ -18,7 +19,8 @@ from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.terminals import on_pty
 
 FAILED = b"\n@ incomplete: pykvctl export has failed\n"
-GOOD = b'/app/color: "blue"\n'
+BEGIN = b"# begin of pykvctl export\n"
+GOOD = BEGIN + b'/app/color: "blue"\n# end of pykvctl export\n'
 PYKVCTL = (sys.executable, "-m", "pykvctl")
 
 
@@ -30,6 +32,7 @@ def server():
         # Far more than a pipe holds. An export has 1024 bytes for each key, so that a cut at the
         # end of a block falls between two keys.
         client.put_many({f"/big/{number:04}": "v" * 1010 for number in range(400)})
+        client.put("/big/0000", "v" * (1010 - len(BEGIN)))
         yield started
 
 
@@ -174,7 +177,7 @@ def test_an_export_failing_before_its_first_key_leaves_an_empty_file_empty(
     assert (done.returncode, contents(tmp_path)) == (1, {"new": after})
 
 
-def test_the_previous_release_exports_the_same_bytes_and_refuses_to_import_a_failed_export(
+def test_this_and_the_previous_release_import_each_others_exports_but_no_failed_one(
     server, cli, tmp_path
 ):
     released(LAST, tmp_path)
@@ -185,9 +188,13 @@ def test_the_previous_release_exports_the_same_bytes_and_refuses_to_import_a_fai
 
     for form in ("yaml", "json", "jsonl"):
         whole = cli("export", "/big/", "--format", form)[0]
-        assert old("export", "/big/", "--format", form).stdout == whole
+        theirs = old("export", "/big/", "--format", form).stdout
+        assert theirs == re.sub(rb"(?m)^#.*\n", b"", whole)
+        words = ("import", "-", "/big/", "--prune", "--dry-run")
+        assert old(*words, stdin=whole).stdout.startswith(b"0 added, 0 changed, 0 deleted")
+        assert cli(*words, stdin=theirs)[0].startswith(b"0 added, 0 changed, 0 deleted")
         part = b"".join(whole.splitlines(keepends=True)[:100]) + FAILED
-        assert old("import", "-", "/big/", "--prune", "--dry-run", stdin=part).returncode == 3
+        assert old(*words, stdin=part).returncode == 3
 
 
 @pytest.mark.parametrize(

@@ -256,6 +256,39 @@ def test_import_accepts_the_largest_value_that_put_accepts_and_refuses_one_byte_
     assert stored(client) == {b"a": b"1", b"k": b"y" * size}
 
 
+#: A value of this size fits a Put, but not a Txn that also compares its key.
+NEAR_LIMIT = (1536 << 10) - 28
+
+
+@pytest.mark.parametrize(
+    "theirs", [b"theirs", b"z" * NEAR_LIMIT, None], ids=["put", "large", "del"]
+)
+def test_import_of_a_value_too_large_for_a_txn_keeps_a_concurrent_change(
+    client, cli, monkeypatch, theirs
+):
+    call = GuardedWriter._call
+
+    def after_another_client(self, method, request):
+        if method.path.endswith("/Put") and request.value.startswith(b"y"):
+            client.put("k", theirs) if theirs else client.delete("k")
+        return call(self, method, request)
+
+    client.put("k", "old")
+    monkeypatch.setattr(GuardedWriter, "_call", after_another_client)
+    _, err, status = cli("import", "-", "--keys-only", stdin=f"k: {'y' * NEAR_LIMIT}")
+    assert (status, "changed by another client" in err) == (1, True)
+    assert stored(client) == ({b"k": theirs} if theirs else {})
+
+
+def test_import_refuses_a_yaml_export_that_was_cut_off_and_prunes_nothing(client, cli):
+    pairs = {b"/app/a": b"1", b"/app/b": b"2"}
+    client.put_many(pairs)
+    cut = cli("export", "/app/")[0].partition("/app/b")[0]
+    _, err, status = cli("import", "-", "/app/", "--prune", stdin=cut)
+    assert (status, "is cut off" in err) == (3, True)
+    assert stored(client) == pairs
+
+
 ALL, CONSUL_END = "101 added", '{"key":"a","flags":0,"value":""}]'
 
 

@@ -34,6 +34,37 @@ def test_arbitrary_bytes_survive_export_and_import_in_every_format(pairs):
         assert read(written(pairs, form)) == pairs
 
 
+def test_no_part_of_a_yaml_export_yields_keys_without_an_error():
+    whole = written({b"/a": b"1", b"/block": b"two\nlines\n", b"/z": b"3"}, "yaml")
+    for earlier in (b"", written({b"/joined": b"0"}, "yaml")):
+        for length in range(whole.index(b"\n"), len(whole) - 1):
+            with pytest.raises(KeyFileError):
+                read(earlier + whole[:length])
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        lambda lines: [*lines[:-2], lines[-1], lines[-2]],
+        lambda lines: [b"# ours", b"---", *lines],
+        lambda lines: [line + b"\r" for line in lines],
+        lambda lines: [line for line in lines if line.startswith(b"/")],
+        lambda lines: lines[1:],
+        sorted,
+        reversed,
+    ],
+    ids=["appended", "prepended", "CRLF", "only keys", "no first line", "sorted", "reversed"],
+)
+def test_an_edited_yaml_export_is_not_taken_for_a_part(edit):
+    pairs = {b"/a": b"1", b"/b": b"2"}
+    assert read(b"\n".join(edit(written(pairs, "yaml").splitlines()))) == pairs
+
+
+def test_an_export_can_hold_a_part_of_another_export_as_a_value():
+    pairs = {b"/a": written({b"/b": b"1", b"/c": b"2"}, "yaml").partition(b"/c")[0]}
+    assert read(written(pairs, "yaml")) == pairs
+
+
 def test_standard_yaml_and_json_parsers_read_exported_text_unchanged():
     texts = {f"k{n}": text for n, text in enumerate([*AWKWARD, "a\n b\n", "a\n\nb"])} | {"no": "1"}
     pairs = {key.encode(): text.encode() for key, text in texts.items()}

@@ -157,6 +157,8 @@ function* yaml(text, { EVENT_ID, getScalarValue, parseEvents }) {
     if (event.anchorStart >= 0 && event.valueStart < 0 && event.tagStart < 0) throw new LineError(line, "& begins an anchor; put the value into quotes");
     return bytesOf(getScalarValue(text, event), tag === "!!binary", line);
   };
+  const marks = (word) => text.match(new RegExp(`^# ${word} of pykvctl export\\s*$`, "gm"))?.length ?? 0;
+  if (marks("begin") > marks("end")) throw new LineError(lineOf(text.length - 1), "the export is cut off; if it is whole, append the line `# end of pykvctl export`");
   if (!events.length) return;
   if (events[1].type !== EVENT_ID.MAPPING) throw new LineError(startOf(events[1]), "expected `key: value`");
   let at = 2;
