@@ -190,6 +190,7 @@ def restore_moment(
     catalog = archive.catalog()
     if if_missing and not (catalog.timelines or catalog.unreadable or catalog.format > FORMAT):
         archive.check_parent()
+        archive.check_writable()
         return None
     _checked(catalog, place, moment.timeline)
     found: builtins.list[Restored] = []

@@ -54,6 +54,8 @@ def _refusal(archive: Archive, cluster_ids: set[int], config: Config) -> str:
     `cluster_ids` are the ids under which the archive may know this server.
     """
     catalog = archive.catalog()
+    if not catalog.timelines:
+        archive.check_writable()
     succession = catalog.succession
     lost = [
         each

@@ -124,6 +124,11 @@ class Archive:
         if isinstance(self._store, DirectoryStore):
             self._store.check_parent()
 
+    def check_writable(self) -> None:
+        """Raise StoreError if the archive is a directory in which this user cannot begin one."""
+        if isinstance(self._store, DirectoryStore):
+            self._store.check_writable()
+
     def read(self, name: Name) -> Iterator[bytes]:
         """Read an object; it is complete only once the iterator ends.
 

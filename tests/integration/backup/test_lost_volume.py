@@ -1,8 +1,11 @@
 """A lone server without data does not start beside an archive that has its keys."""
 
+import os
 import re
 import shlex
 import shutil
+import subprocess
+import sys
 
 import pytest
 
@@ -99,3 +102,31 @@ def test_only_a_server_with_data_starts_if_its_archive_cannot_be_listed(
         client.put("key", "value")
     with pytest.warns(RuntimeWarning), serve() as server, server.client() as client:
         assert client.get_text("key") == "value"
+
+
+@pytest.mark.parametrize("below", ["", "pykvd"])
+@pytest.mark.parametrize(
+    "start",
+    [
+        "pykvd.backup.restore(place, pykvd.backup.Target(data_dir=data), if_missing=True)",
+        "with pykvd.serve(pykvd.Config(backup_to=place), data_dir=data, port=None): pass",
+    ],
+    ids=["if_missing", "server"],
+)
+def test_a_bare_mount_point_is_no_empty_archive_unless_the_user_may_write_there(
+    tmp_path, start, below
+):
+    program = f"""
+import pathlib, pykvd.backup
+data, place = pathlib.Path({str(tmp_path / "data")!r}), {str(tmp_path / "share" / below)!r}
+try:
+    {start}
+except Exception as error:
+    print(error)
+"""
+    like_a_user = ["setpriv", "--bounding-set=-dac_override"] if os.getuid() == 0 else []
+    words = [*like_a_user, sys.executable, "-c", program]
+    (tmp_path / "share").mkdir(0o555)
+    assert "share is not writable" in subprocess.check_output(words, text=True)
+    (tmp_path / "share").chmod(0o755)
+    assert subprocess.check_output(words, text=True) == ""
