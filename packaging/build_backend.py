@@ -12,6 +12,9 @@ from unittest.mock import patch
 from setuptools import build_meta
 from setuptools.build_meta import *  # noqa: F403 - the other hooks of PEP 517 are setuptools' own
 
+#: The extras whose packages pykvd itself never imports.
+_DEVELOPMENT = {"dev", "docs", "test"}
+
 
 @contextmanager
 def _outside_the_checkout() -> Iterator[None]:
@@ -47,8 +50,8 @@ def get_requires_for_build_wheel(config_settings: dict[str, Any] | None = None) 
     settings = tomllib.loads(Path("pyproject.toml").read_text())
     project, extras = settings["project"], settings["project"]["optional-dependencies"]
     # mypyc generates code from types, so it must see those of every package that pykvd imports.
-    imported = project["dependencies"] + extras["backup"] + extras["tracing"]
-    return [*settings["dependency-groups"]["compile"], *imported]
+    optional = [each for name in extras if name not in _DEVELOPMENT for each in extras[name]]
+    return [*settings["dependency-groups"]["compile"], *project["dependencies"], *optional]
 
 
 def prepare_metadata_for_build_wheel(

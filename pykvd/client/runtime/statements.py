@@ -85,7 +85,10 @@ class _Exit(partial[Any]):
     It is a `partial`, so that `inspect` sees a coroutine function through it.
     """
 
-    def __get__(self, manager: object, _: object = None) -> Callable[..., Any]:
+    # From Python 3.14 on `partial` has a `__get__`, whose signature does not matter here.
+    def __get__(  # type: ignore[override,unused-ignore]
+        self, manager: object, _: object = None
+    ) -> Callable[..., Any]:
         statement = Statement()
         method = self.func
         found: Callable[..., Any]

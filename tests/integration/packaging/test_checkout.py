@@ -30,3 +30,14 @@ def test_building_the_wheel_writes_no_files_into_the_source_tree(tmp_path):
     files = (str(each.relative_to(source)) for each in before if each.is_file())
     with zipfile.ZipFile(wheel) as packed:
         assert {each for each in files if each.startswith("pykv")} <= set(packed.namelist())
+
+
+def test_the_compiled_build_asks_for_the_optional_packages_that_pykvd_imports():
+    """mypyc needs their types. A developer's environment has them anyway, and hides the lack."""
+    program = "import build_backend; print(*build_backend.get_requires_for_build_wheel())"
+    environment = {"PYKVD_COMPILE": "1", "PYTHONPATH": "packaging"}
+    command = [sys.executable, "-B", "-c", program]
+    printed = subprocess.check_output(command, cwd=ROOT, env=environment, text=True)
+    asked = {word.partition(">")[0] for word in printed.split()}
+    assert {"obstore", "opentelemetry-sdk", "pydantic"} <= asked
+    assert "pytest" not in asked
