@@ -130,6 +130,15 @@ class Members:
         with self._client(host) as client:
             return client.ask_once(methods.RANGE, request, TIMEOUT_S).count
 
+    def skipped_from(self, host: str, revision: int) -> int | None:
+        """Return the revision from which a recovered cluster skipped to `revision`, if it did."""
+        from pykvd.store.mvcc.gaps import marker_key  # noqa: PLC0415 - slow to import
+
+        request = rpc.RangeRequest(key=marker_key(revision), revision=revision - 1)
+        with self._client(host) as client:
+            markers = client.ask_once(methods.RANGE, request, TIMEOUT_S).kvs
+        return int(markers[0].value) if markers else None
+
     def disarm(self, host: str, member: int) -> None:
         """Disarm the NOSPACE alarm of the member with the given ID."""
         request = rpc.AlarmRequest(action="DEACTIVATE", memberID=member, alarm=rpc.NOSPACE)

@@ -140,6 +140,11 @@ def _continues(rollout: Rollout, earlier: Unfinished, backup: Backup, health: He
     revision = health.revision if health.healthy else _revision(rollout, first)
     if earlier.is_recent and (is_joining or revision == earlier.revision):
         return True
+    if earlier.is_recent and health.healthy and earlier.revision is not None:
+        # The restored cluster skips revisions at its start, which is no write of a client.
+        with suppress(RequestError):
+            if rollout.members.skipped_from(min(health.healthy), revision) == earlier.revision:
+                return True
     # An earlier restore is still recorded as unfinished, but has taken effect. The user may now
     # want either to finish it, which must keep the writes made since, or to restore anew, which
     # must drop them. Stop with an error instead of guessing.

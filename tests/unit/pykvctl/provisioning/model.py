@@ -50,6 +50,9 @@ class Model:
         #: What pip got for each release.
         self.built = {}
         self.alarms, self.revision, self.user_names, self.warned = set(), 0, ["root"], []
+        #: Whether the next start is the first of a restored cluster, which rises to its clock.
+        self._skips_revisions = False
+        self._skips = {}
         self.apply()
         self.steps, self.fewest_healthy = [], len(names)
 
@@ -145,6 +148,7 @@ class Model:
             host.prepared.add(label)
         if step == "use_prepared" and label in host.prepared:
             host.data, self.revision = host.data or label, 0
+            self._skips_revisions = True
         if step in {"use_prepared", "discard", "bring_back"}:
             host.prepared.discard(label)
 
@@ -158,6 +162,10 @@ class Model:
         host.release, host.running_with = release or host.release, dict(host.present)
         host.service = "auto-restart" if host.present.get("CRASH") else "running"
         host.needs_restart = False
+        if self._skips_revisions:
+            self._skips[self.revision + 10**12] = self.revision
+            self.revision += 10**12
+            self._skips_revisions = False
 
     def health(self) -> Health:
         up = {name for name in self.voters if self.hosts[name].service == "running"}
@@ -176,6 +184,9 @@ class Model:
 
     def count_keys(self, _: str) -> int:
         return 7
+
+    def skipped_from(self, _: str, revision: int) -> int | None:
+        return self._skips.get(revision)
 
     def disarm(self, _: str, member: int) -> None:
         self.alarms.discard(("NOSPACE", member))
