@@ -1,8 +1,9 @@
 """Finds keys that a transaction would put twice, or put and delete.
 
-Keys are sorted and searched, never compared in pairs, and the keys of a nested transaction are
-merged with those of its parent, the smaller set into the larger. So the work grows only a little
-faster than the number of operations, however they are nested.
+Most transactions write each key once, which one pass shows. In the others, keys are sorted and
+searched, never compared in pairs, and the keys of a nested transaction are merged with those of its
+parent, the smaller set into the larger. So the work grows only a little faster than the number of
+operations, however they are nested.
 """
 
 from bisect import bisect_left, bisect_right
@@ -13,7 +14,7 @@ from sortedcontainers import SortedSet
 
 from pykvd.common.etcd.errors import Failure
 from pykvd.common.steps import STEP, Budget, Work, finish
-from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TxnOp
+from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, TxnOp
 
 #: The fixed cost of checking one transaction branch, in addition to its operations. It counts
 #: against the `Budget` of work after which the check lets the event loop run.
@@ -29,15 +30,36 @@ def check_overlaps(ops: list[Op], single_keys: bool) -> None:
     """
     if single_keys:
         _check_single_keys(ops)
-        return
-    writes: list[Op] = [op for op in ops if not isinstance(op, RangeOp)]
-    if len(writes) > 1 or (writes and isinstance(writes[0], TxnOp)):
-        finish(overlaps_in_steps(writes, Budget(STEP)))
+    elif ops and not _is_plainly_distinct(ops):
+        finish(_touched_by(ops, Budget(STEP)))
 
 
 def overlaps_in_steps(ops: list[Op], budget: Budget) -> Work[None]:
     """Refuse a key that a transaction branch puts twice, or puts and deletes; works in steps."""
-    yield from _touched_by(ops, budget)
+    if not _is_plainly_distinct(ops):
+        yield
+        yield from _touched_by(ops, budget)
+
+
+def _is_plainly_distinct(ops: list[Op]) -> bool:
+    """Whether no key of a put occurs in another write at any level; False if that needs sorting."""
+    puts: list[bytes] = []
+    deleted: list[bytes] = []
+    deletes_range = False
+    branches = [ops]
+    while branches:
+        for op in branches.pop():
+            if isinstance(op, PutOp):
+                puts.append(op.key)
+            elif isinstance(op, DeleteOp):
+                deleted.append(op.key)
+                deletes_range |= bool(op.range_end)
+            elif isinstance(op, TxnOp):
+                branches += op.success, op.failure
+    if deletes_range:
+        return not puts
+    distinct = set(puts)
+    return len(distinct) == len(puts) and distinct.isdisjoint(deleted)
 
 
 def _check_single_keys(ops: list[Op]) -> None:

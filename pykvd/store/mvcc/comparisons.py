@@ -42,6 +42,11 @@ def holds(store: Store, compare: Comparison) -> bool:
     return _relates(compare.result, number, compare.number)
 
 
+def holds_without_keys(compare: Comparison) -> bool:
+    """Whether a comparison of keys holds for an empty range, which counts as one missing key."""
+    return compare.target != _VALUE and _relates(compare.result, 0, compare.number)
+
+
 def holds_in_steps(
     store: Store, compare: Comparison, revision: int
 ) -> Generator[list[bytes], None, bool]:
@@ -61,8 +66,7 @@ def _holds_for_all(reader: RangeReader, compare: Comparison) -> Generator[list[b
         if not fits:
             return False
         yield []
-    # A range without keys compares like a single missing key.
-    return found or (compare.target != _VALUE and _relates(compare.result, 0, compare.number))
+    return found or holds_without_keys(compare)
 
 
 def _page_fits(

@@ -187,6 +187,10 @@ class Index:
             return iter((key,) if key in self.live else ())
         return _slice(self._sorted, key, end, reverse=reverse)
 
+    def has_keys(self, key: bytes, end: bytes) -> bool:
+        """Whether `[key, end)` has a live key; faster than `count`."""
+        return bool(_first(self._sorted, key, end, 1, reverse=False))
+
     def count(self, key: bytes, end: bytes) -> int:
         """Number of live keys in the range, in O(log n)."""
         if not end:
