@@ -187,23 +187,16 @@ class Index:
             return iter((key,) if key in self.live else ())
         return _slice(self._sorted, key, end, reverse=reverse)
 
-    def has_keys(self, key: bytes, end: bytes) -> bool:
-        """Whether `[key, end)` has a live key; faster than `count`."""
-        return bool(_first(self._sorted, key, end, 1, reverse=False))
-
     def count(self, key: bytes, end: bytes) -> int:
         """Number of live keys in the range, in O(log n)."""
         if not end:
             return 1 if key in self.live else 0
-        first: int = self._sorted.bisect_left(key)
-        last: int = len(self._sorted) if end == FROM_KEY else self._sorted.bisect_left(end)
-        return max(0, last - first)
+        return self._sorted.count_between(key, None if end == FROM_KEY else end)
 
     def count_with_deleted(self, key: bytes, end: bytes) -> int:
         """The most keys that a read of `[key, end)` at an old revision examines, in O(log n)."""
-        first: int = self._deleted.bisect_left(key)
-        last: int = len(self._deleted) if end == FROM_KEY else self._deleted.bisect_left(end)
-        return self.count(key, end) + max(0, last - first)
+        deleted = self._deleted.count_between(key, None if end == FROM_KEY else end)
+        return self.count(key, end) + deleted
 
     def id_at(self, key: bytes, revision: int) -> int:
         """The id of the version of `key` that was current at `revision`, or 0."""

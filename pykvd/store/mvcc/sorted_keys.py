@@ -9,6 +9,9 @@ from sortedcontainers import SortedList
 #: Rebuilding a sublist of n keys takes about as long as n / _SPLICED_SHARE single insertions or
 #: removals.
 _SPLICED_SHARE = 32
+#: A count adds up the lengths of at most this many sublists. For more it uses the library's tree of
+#: positions, which every later insertion and removal then has to update.
+_SUMMED_MAX = 256
 
 
 # The type check is off here because the library sortedcontainers has no type annotations.
@@ -89,6 +92,22 @@ class SortedKeys(SortedList):  # type: ignore[misc]
                 return found[: bisect_left(found, end)]
             position += 1
         return found
+
+    def count_between(self, key: bytes, end: bytes | None) -> int:
+        """The number of keys from `key` on, before `end`."""
+        lists = self._lists
+        first = bisect_left(self._maxes, key)
+        last = len(lists) if end is None else bisect_left(self._maxes, end)
+        if first == len(lists) or (end is not None and end <= key):
+            return 0
+        count: int
+        if last - first > _SUMMED_MAX:
+            count = (len(self) if end is None else self.bisect_left(end)) - self.bisect_left(key)
+            return count
+        count = sum(map(len, lists[first:last])) - bisect_left(lists[first], key)
+        if end is not None and last < len(lists):
+            count += bisect_left(lists[last], end)
+        return count
 
     def _replace(self, position: int, keys: list[bytes]) -> None:
         """Replace a sublist with these keys, split into sublists of the usual length."""

@@ -53,6 +53,19 @@ def test_sorted_key_list_matches_a_plain_set_after_random_bulk_adds_and_removes(
             later = sorted(each for each in model if each >= key)
             assert listed.between(key, None, 9) == later[:9]
             assert listed.between(key, b"040", 30) == [each for each in later if each < b"040"][:30]
+            assert listed.count_between(key, None) == len(later)
+            for end in (b"", b"040", b"0755", b"999"):
+                assert listed.count_between(key, end) == sum(each < end for each in later)
+
+
+def test_a_range_of_many_sublists_is_counted_while_keys_come_and_go():
+    listed = SortedKeys(b"%05d" % number for number in range(0, 6000, 2))
+    listed._reset(4)
+    assert listed.count_between(b"00010", b"05990") == 2990
+    listed.add(b"03001")
+    listed.remove_all([b"00010", b"00012", b"05998"])
+    assert listed.count_between(b"00010", b"05990") == 2989
+    assert listed.count_between(b"00010", None) == 2993
 
 
 def test_adding_a_few_scattered_keys_does_not_compare_all_others():

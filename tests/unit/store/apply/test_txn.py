@@ -358,3 +358,22 @@ def test_a_count_beside_a_put_runs_in_one_step_unless_it_must_visit_keys(
     assert decoded(request).single_keys == is_one_step
     found = filled.txn(request).responses[1].response_range
     assert (found.count, found.header.revision) == (2 if "revision" in options else 3, 5)
+
+
+@pytest.mark.parametrize(
+    ("options", "is_one_step"),
+    [
+        ({"count_only": True}, True),
+        ({"limit": 1}, True),
+        ({"limit": 1, "keys_only": True}, True),
+        ({"limit": 1, "sort_target": "MOD", "sort_order": "DESCEND"}, False),
+    ],
+)
+def test_counts_and_first_keys_of_a_long_range_are_read_in_one_step(
+    machine: Machine, options: dict[str, object], is_one_step: bool
+) -> None:
+    for number in range(machine.applier.store.step):
+        machine.put(b"k%d" % number, b"")
+    read = RequestOp(request_range={"key": b"k", "range_end": b"l"} | options)
+    request = decoded(TxnRequest(success=[read] * 10))
+    assert (machine.applier.read_txn(request) is not None) == is_one_step
