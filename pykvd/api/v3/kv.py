@@ -368,7 +368,7 @@ class KVService:
             write=write,
             copied=moved + self._copied(request),
         )
-        self._with_memory(call, lists_of([request]), propose)
+        self._with_memory(call, [] if request.single_keys else lists_of([request]), propose)
 
     def _copied(self, request: TxnOp) -> int:
         """Return the size of the existing values that a transaction's `ignore_value` puts rewrite.

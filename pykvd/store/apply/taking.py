@@ -58,8 +58,9 @@ def is_valid(template: Template, request: TxnOp, take: Take) -> bool:
         return False
     if len(request.compare) > COMPARISONS_MAX or any(each.range_end for each in request.compare):
         return False
-    prefixes = template.prefixes
-    if any(sum(each.startswith(prefix) for each in prefixes) > 1 for prefix in prefixes):
+    # In sorted order, a prefix is directly followed by a key that begins with it, if there is one.
+    prefixes = sorted(template.prefixes)
+    if any(map(bytes.startswith, prefixes[1:], prefixes)):
         return False
     for op in request.success:
         if op is None or isinstance(op, TxnOp) or (isinstance(op, DeleteOp) and op.range_end):

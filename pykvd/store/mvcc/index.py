@@ -42,6 +42,8 @@ CHURN_KEPT: Final = 50_000
 #: Searching this many churn events (creations and deletions of keys) takes about as long as looking
 #: up one key at an old revision.
 CHURN_EVENTS_PER_KEY: Final = 4
+#: So many keys are deleted faster one by one than in bulk.
+_FEW_KEYS: Final = 4
 _NO_IDS: Final[list[int]] = []
 
 
@@ -125,9 +127,10 @@ class Index:
             for older, pair in zip(lists, pairs, strict=True):
                 if older is not pair:
                     older.extend(pair)
-        if len(keys) == 1:
-            self._sorted.remove(keys[0])
-            self._deleted.add(keys[0])
+        if len(keys) <= _FEW_KEYS:
+            for key in keys:
+                self._sorted.remove(key)
+                self._deleted.add(key)
         else:
             ascending = sorted(keys)
             self._sorted.remove_all(ascending)
