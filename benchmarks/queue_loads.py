@@ -16,13 +16,15 @@ from functools import partial
 from typing import Final, NamedTuple
 from urllib.request import urlopen
 
-from pykvd.client import AsyncClient, Client
+from pykvd.client import AsyncClient, Client, Queue
 
 VALUE: Final = b"v" * 256
-CALLS_MAX: Final = 500
-"""The most calls that are timed for one row of results, when calls are made one by one."""
-BESIDE: Final = 200
-"""The number of jobs that are timed while the queue also holds delayed jobs or dead letters."""
+CALLS: Final = 300
+"""The number of single calls that a row times."""
+WARM_UP: Final = 20
+"""The number of calls before those that are timed."""
+BATCH: Final = 10_000
+"""The number of jobs in a timed `put_many`."""
 _MESSAGES: Final = re.compile(r"^grpc_server_msg_received_total\S* (\S+)$", re.MULTILINE)
 _ENTRIES: Final = re.compile(r"^etcd_server_proposals_committed_total (\S+)$", re.MULTILINE)
 
@@ -84,6 +86,29 @@ def with_rate(used: Usage, jobs: int) -> dict[str, float]:
 
 def blocking_backlog(meter: Meter, jobs: int) -> Rows:
     """One thread works off a backlog, by `claim` and by `work`."""
+    with Client(meter.endpoint) as client:
+        queue = client.queue("queues/backlog")
+        queue.put_many([VALUE] * (jobs + WARM_UP))
+        for number in range(jobs + WARM_UP):
+            if number == WARM_UP:
+                meter.begin()
+            _claim_one(queue)
+        rows = {f"blocking claim, backlog of {jobs}": with_rate(meter.end(), jobs)}
+        if hasattr(queue, "work"):  # it came with 0.15.0
+            queue.put_many([VALUE] * jobs)
+            meter.begin()
+            _work_off(queue, jobs)
+            rows[f"blocking work, backlog of {jobs}"] = with_rate(meter.end(), jobs)
+    return rows
+
+
+def _claim_one(queue: Queue) -> None:
+    with queue.claim():
+        pass
+
+
+def _work_off(queue: Queue, jobs: int) -> None:
+    """Run `work` with one slot until it has done so many jobs."""
     stop = threading.Event()
     left = iter(range(jobs - 1, -1, -1))
 
@@ -91,70 +116,67 @@ def blocking_backlog(meter: Meter, jobs: int) -> Rows:
         if not next(left):
             stop.set()
 
-    with Client(meter.endpoint) as client:
-        queue = client.queue("queues/backlog")
-        queue.put_many([VALUE] * (jobs + 20))
-        for number in range(jobs + 20):
-            if number == 20:
-                meter.begin()
-            with queue.claim():
-                pass
-        rows = {f"blocking claim, backlog of {jobs}": with_rate(meter.end(), jobs)}
+    queue.work(handle, stop=stop)
+
+
+def calls_beside(meter: Meter, state: str, others: int) -> Rows:
+    """Time each way of adding and removing a job, while the queue has `others` jobs in a state."""
+    rows = {}
+
+    def measure(row: str, count: int, work: Callable[[], object]) -> None:
+        # The store writes its file in the background; the row must not pay for earlier writes.
+        client.maintenance.hash()
+        meter.begin()
+        work()
+        rows[f"{row} beside {others} {state} jobs"] = with_rate(meter.end(), count)
+
+    with Client(meter.endpoint, timeout=600) as client:
+        queue = client.queue("queues/calls")
+        if state == "failed":
+            # Failing so many jobs would take minutes. Releases up to 0.15.0 have the second layout.
+            is_new = hasattr(queue, "result")
+            key = (
+                "queues/calls#/failed/00000/{:034}" if is_new else "__failed/queues/calls/{:034}/1"
+            )
+            client.put_many({key.format(number): VALUE for number in range(others)})
+        else:
+            queue.put_many([VALUE] * others, delay=86_400 if state == "delayed" else 0)
+        queue.put_many([VALUE] * 2 * WARM_UP)
+        for _ in range(WARM_UP):
+            queue.get()
+            _claim_one(queue)
+        measure("put", CALLS, lambda: [queue.put(VALUE) for _ in range(CALLS)])
+        measure("get", CALLS, lambda: [queue.get() for _ in range(CALLS)])
+        queue.put_many([VALUE] * CALLS)
+        measure("claim", CALLS, lambda: [_claim_one(queue) for _ in range(CALLS)])
         if hasattr(queue, "work"):  # it came with 0.15.0
-            queue.put_many([VALUE] * jobs)
-            meter.begin()
-            queue.work(handle, stop=stop)
-            rows[f"blocking work, backlog of {jobs}"] = with_rate(meter.end(), jobs)
+            queue.put_many([VALUE] * CALLS)
+            measure("work", CALLS, partial(_work_off, queue, CALLS))
+        measure("job of put_many", BATCH, lambda: queue.put_many([VALUE] * BATCH))
     return rows
 
 
-def single_calls(meter: Meter, jobs: int) -> Rows:
-    """Time each way of adding and removing a job, in one thread, with `jobs` jobs waiting."""
+def many_slots(meter: Meter, jobs: int) -> Rows:
+    """Time a worker with 100 slots on the jobs that a single take cannot finish."""
     rows = {}
-    calls = min(jobs, CALLS_MAX)
 
     def measure(row: str, count: int, work: Callable[[], object]) -> None:
         meter.begin()
         work()
-        rows[f"{row}, backlog of {jobs}"] = with_rate(meter.end(), count)
+        rows[f"{row}, backlog of {count}"] = with_rate(meter.end(), count)
 
     with Client(meter.endpoint) as client:
-        queue = client.queue("queues/calls")
-        queue.put(VALUE)
-        measure("job of put_many", jobs, lambda: queue.put_many([VALUE] * jobs))
-        measure("put", calls, lambda: [queue.put(VALUE) for _ in range(calls)])
-        measure("get", calls, lambda: [queue.get() for _ in range(calls)])
-        if hasattr(queue, "result"):  # names, results and adoption came with 0.16.0
-            work = partial(queue.work, lambda _: None, concurrency=100, burst=True)
-            measure("100 slots with results", jobs, partial(work, result_ttl=60))
-            names = [str(number) for number in range(calls)]
-            measure("put with a name", calls, lambda: [queue.put(VALUE, name=n) for n in names])
-            measure("100 slots with names", calls, work)
-            client.put_many({f"queues/calls/{number:034}": VALUE for number in range(jobs)})
-            measure("100 slots with items of 0.15.0", jobs, work)
-    return rows
-
-
-def beside_hidden(meter: Meter, hidden: int) -> Rows:
-    """Time one worker in a queue with `hidden` delayed jobs, then with as many dead letters."""
-    rows = {}
-    with Client(meter.endpoint, timeout=600) as client:
-        for state in ("delayed", "failed"):
-            queue = client.queue(f"queues/{state}")
-            if state == "delayed":
-                queue.put_many([VALUE] * hidden, delay=86_400)
-            else:
-                folder = "queues/failed#/failed/00000/"
-                client.put_many({f"{folder}{number:034}": VALUE for number in range(hidden)})
-            for call in ("claim", "work") if hasattr(queue, "result") else ("claim",):
-                queue.put_many([VALUE] * BESIDE)
-                meter.begin()
-                if call == "work":
-                    queue.work(lambda _: None, burst=True)
-                for _ in range(BESIDE if call == "claim" else 0):
-                    with queue.claim():
-                        pass
-                rows[f"{call} beside {hidden} {state} jobs"] = with_rate(meter.end(), BESIDE)
+        queue = client.queue("queues/slots")
+        if not hasattr(queue, "result"):  # slots, names and results came with 0.16.0
+            return {}
+        work = partial(queue.work, lambda _: None, concurrency=100, burst=True)
+        queue.put_many([VALUE] * jobs)
+        measure("100 slots with results", jobs, partial(work, result_ttl=60))
+        names = [str(number) for number in range(jobs)]
+        measure("put with a name", jobs, lambda: [queue.put(VALUE, name=each) for each in names])
+        measure("100 slots with names", jobs, work)
+        client.put_many({f"queues/slots/{number:034}": VALUE for number in range(jobs)})
+        measure("100 slots with items of 0.15.0", jobs, work)
     return rows
 
 
@@ -169,9 +191,9 @@ async def asyncio_backlog(meter: Meter, jobs: int) -> Rows:
 
     async with AsyncClient(meter.endpoint) as client:
         queue = client.queue("queues/backlog")
-        await queue.put_many([VALUE] * (jobs + 20))
-        for number in range(jobs + 20):
-            if number == 20:
+        await queue.put_many([VALUE] * (jobs + WARM_UP))
+        for number in range(jobs + WARM_UP):
+            if number == WARM_UP:
                 meter.begin()
             async with queue.claim():
                 pass
@@ -242,8 +264,10 @@ def main(load: str, port: str, pid: str, size: str, seconds: str) -> Rows:
     meter = Meter(int(port), int(pid))
     if load == "backlog":
         return blocking_backlog(meter, int(size)) | asyncio.run(asyncio_backlog(meter, int(size)))
-    if load in {"calls", "hidden"}:
-        return (single_calls if load == "calls" else beside_hidden)(meter, int(size))
+    if load.startswith("beside "):
+        return calls_beside(meter, load.removeprefix("beside "), int(size))
+    if load == "slots":
+        return many_slots(meter, int(size))
     idle = idle_queues if load == "idle queues" else idle_workers
     return asyncio.run(idle(meter, int(size), float(seconds)))
 

@@ -1,6 +1,7 @@
 """How fast workers with 100 slots empty a backlog, beside Dramatiq on Redis. Both sync each write.
 
-A request is one job. Adding the jobs is not timed.
+A request is one job. Adding the jobs is not timed. Dramatiq has its default middleware, and reaches
+Redis through a Unix socket; pykvd's workers use TCP.
 """
 
 import asyncio
@@ -26,6 +27,7 @@ from pykvd.client import AsyncClient, Client
 
 if TYPE_CHECKING:
     from ctypes import c_longlong
+    from multiprocessing.synchronize import Barrier
 
 SLOTS: Final = 100
 VALUE: Final = "v" * 256
@@ -79,6 +81,7 @@ def _work_in_tasks(address: str, seconds: float, done: "c_longlong") -> None:
 
 def _actor(address: str, job: Callable[[str], None]) -> "dramatiq.Actor[[str], None]":
     connections = redis.Redis(unix_socket_path=address, max_connections=10 * SLOTS)
+    # The type check is off here because Dramatiq has not annotated this constructor.
     broker = RedisBroker(client=connections)  # type: ignore[no-untyped-call]
     return dramatiq.Actor(
         job, broker=broker, actor_name="job", queue_name="default", priority=0, options={}
@@ -98,6 +101,12 @@ WORKERS: Final = {
 }
 
 
+def _work(name: str, address: str, seconds: float, done: "c_longlong", start: "Barrier") -> None:
+    """Begin together with the other processes, however long their imports take."""
+    start.wait(PATIENCE_S)
+    WORKERS[name](address, seconds, done)
+
+
 @contextmanager
 def _store_with_backlog(name: str, jobs: int) -> Iterator[tuple[str, int]]:
     """Give the address and the process ID of a new server that has this many jobs."""
@@ -106,6 +115,7 @@ def _store_with_backlog(name: str, jobs: int) -> Iterator[tuple[str, int]]:
             address = f"127.0.0.1:{server.client_port}"
             with Client(address, timeout=PATIENCE_S) as client:
                 client.queue("jobs").put_many([VALUE] * jobs)
+                client.maintenance.hash()  # waits until the store has written the jobs to its file
             yield address, server.pid
         return
     with tempfile.TemporaryDirectory() as root, serving_redis(root, []) as pid:
@@ -124,10 +134,14 @@ def _measure(name: str, load: Load, jobs: int) -> dict[str, float]:
     """Time the middle of a backlog, so that neither the start nor idle slots count."""
     context = multiprocessing.get_context("spawn")
     counts = [context.RawValue("q") for _ in range(load.processes)]
+    start = context.Barrier(load.processes)
     with _store_with_backlog(name, jobs) as (address, server_pid), ExitStack() as stack:
         pids = [server_pid]
-        for count in counts:
-            process = context.Process(target=WORKERS[name], args=(address, load.job_seconds, count))
+        processes = [
+            context.Process(target=_work, args=(name, address, load.job_seconds, count, start))
+            for count in counts
+        ]
+        for process in processes:
             process.start()
             stack.callback(process.join)
             stack.callback(process.kill)
@@ -136,9 +150,9 @@ def _measure(name: str, load: Load, jobs: int) -> dict[str, float]:
         def totals_at(share: float) -> tuple[float, float, float]:
             deadline = time.monotonic() + PATIENCE_S
             while (done := sum(each.value for each in counts)) < share * jobs:
-                if time.monotonic() > deadline:
+                if time.monotonic() > deadline or not all(each.is_alive() for each in processes):
                     raise BenchmarkError(f"only {done} of {jobs} jobs have run")
-                time.sleep(0.005)
+                time.sleep(0.01)
             # `~pid << 3 | 2` is Linux's id of a process's CPU clock. Python lacks
             # clock_getcpuclockid(3), which would return it.
             cpu = sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
