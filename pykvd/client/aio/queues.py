@@ -1,6 +1,6 @@
 """Queues and claims for asyncio.
 
-Several tasks may share a claim: each use competes separately (see `recipes.acquisitions`).
+Several tasks may share a claim: each use competes separately (see `locks.acquisitions`).
 """
 
 from __future__ import annotations

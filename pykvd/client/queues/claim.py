@@ -12,6 +12,7 @@ from pykvd.client.core.misuse import quoted, warn_once
 from pykvd.client.queues import dead_letters, endings
 from pykvd.client.queues.registration import Registration
 from pykvd.client.queues.search import Search
+from pykvd.client.queues.taking import Order
 from pykvd.client.recipes.session import L
 from pykvd.client.services.cancellation import GRACE, undo
 from pykvd.client.txn import delete, get, never
@@ -91,7 +92,7 @@ class Claim(Generic[L]):
             yield from self._leave(deadline)
         worker = self._worker = self._worker or Registration(self._queue, self._session, 1)
         try:
-            for job in (yield from search.take(worker, 1, [], deadline)):
+            for job in (yield from search.take(Order(worker, 1, [], deadline))):
                 if not self._policy.is_used_up(job.marker.record.attempts):
                     return job
                 failure = endings.Failure(job.marker, dead_letters.NO_REPORT)
@@ -101,7 +102,7 @@ class Claim(Generic[L]):
         except errors.LeaseLost:
             pass
         except errors.Unavailable as error:
-            # A write may have taken a job, which leaving gives back: now, or before the next try.
+            # The write may have taken a job. `_leave` gives that back, below or at the next try.
             worker.let_go()
             if isinstance(error, TimeoutError) or not error.maybe_applied:
                 raise
@@ -161,7 +162,8 @@ class Claim(Generic[L]):
         queue = self._queue
         doubts: list[bool] = []
         if not isinstance(ending, endings.Failure):
-            # As a rule, one write ends both the job and the worker.
+            # Try to end the job and delete the worker's key in one write. That fails only if the
+            # claim is lost, or the job's name was put again.
             draft = yield from endings.transaction(queue, ending, None)
             draft.when(worker.is_alive()).then(delete(worker.key)).otherwise(get(worker.key))
             done = yield from queue.commit_move(draft, in_doubt=partial(doubts.append, True))
@@ -182,7 +184,7 @@ class Claim(Generic[L]):
             self._worker = None
 
     def _give_up(self, failure: BaseException | None, deadline: float | None) -> Plan[None]:
-        """Leave at once if servers respond, else in the background."""
+        """End the worker and free its job: at once if servers respond, else in the background."""
         engine = self._queue.engine
         worker, self._worker = self._worker, None
         running = [self._marker_key] if self.has_begun else []

@@ -83,10 +83,10 @@ class RetryPolicy:
         return 0 < self.attempts <= attempts
 
     def spread(self, record: Record) -> float:
-        """The seconds over which the jobs of a dead worker come back."""
+        """The longest random delay for this job, if its worker has died with several jobs."""
         try:
             return self._delay_after(record)
-        except Exception:  # noqa: BLE001 - a failed attempt raises it; these jobs must not wait
+        except Exception:  # noqa: BLE001 - `after` reports an error of `retry_delay`
             return 0
 
     def _delay_after(self, record: Record) -> float:
@@ -102,7 +102,7 @@ class RetryPolicy:
     ) -> tuple[Ending, Exception | None]:
         """Return the ending of a failed attempt, and the error of `retry_delay` if that raised.
 
-        With `reports`, a dead letter tells of any exception, and not only of GiveUp.
+        With `reports`, a dead letter records any exception; otherwise only GiveUp.
         """
         record = marker.record
         gives_up = isinstance(failure, errors.GiveUp)
@@ -219,7 +219,7 @@ def _after_refusal(queue: Queue, ending: Ending, deadline: float | None) -> Plan
         if outcome is not False:
             return outcome
     if isinstance(ending, Success):
-        # The work is done, so the job goes from wherever it is now, unless it has a newer value.
+        # The work is done, so delete the job in whichever state it is, unless it has a newer value.
         also = Draft().when(*_not_put_again(queue, marker)).then(*_result(queue, ending))
         yield from removal.remove_finished(queue, marker, also, deadline)
     return False

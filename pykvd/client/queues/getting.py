@@ -10,6 +10,7 @@ from pykvd.client import errors
 from pykvd.client.core.misuse import quoted
 from pykvd.client.queues import removal
 from pykvd.client.queues.search import Search
+from pykvd.client.queues.taking import Order
 from pykvd.client.runtime.log import logger
 from pykvd.client.services.cancellation import GRACE, UNDO_TIMEOUT, finished
 from pykvd.client.txn import Draft, nested, put, value
@@ -30,7 +31,7 @@ def _remove(queue: Queue, search: Search, deadline: float | None) -> Plan[bytes 
     removed: list[Taken] = []
 
     def remove() -> Plan[bytes | None]:
-        removed.extend((yield from search.take(None, 1, [], None)))
+        removed.extend((yield from search.take(Order(None, 1, []))))
         if not removed:
             return None
         job = removed[0]
@@ -52,6 +53,7 @@ def _remove(queue: Queue, search: Search, deadline: float | None) -> Plan[bytes 
 
 
 def _give_back(queue: Queue, removed: list[Taken], timeout: float) -> Plan[None]:
+    """Undo a `get` whose caller has given up. The full `UNDO_TIMEOUT` means that nobody waits."""
     if removed and timeout >= UNDO_TIMEOUT:
         yield from _restore(queue, removed.pop())
     elif removed:

@@ -1,12 +1,13 @@
 """Adds jobs to a queue.
 
 A new ID sorts behind all stored IDs of its priority, so the order does not depend on the producers'
-clocks. Only `operation` cannot look first, and goes by its host's clock.
+clocks. Only `operation` cannot read the queue, and goes by its host's clock.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.client import errors
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
     from pykvd.client.inputs.arguments import Data
     from pykvd.common.clocks import Duration
+    from pykvd.pb import rpc_pb2 as rpc
 
 
 class Producer:
@@ -53,7 +55,7 @@ class Producer:
         self._delay = delay_seconds("delay", delay)
 
     def put(self, payload: Data, name: Data | None = None) -> Plan[bytes]:
-        """Add a job, or renew the one with this name; return its key."""
+        """Add a job, or update the one with this name; return its key."""
         data = arguments.data("value", payload)
         deadline = self._engine.deadline(None)
         if name is None:
@@ -71,29 +73,31 @@ class Producer:
         """The put of a job, for the caller's own transaction."""
         (job_id,) = new_keys(self._priority, 1)
         due = clocks.time_ns() + int(self._delay * NANOSECONDS) if self._delay else 0
-        pairs = self._pairs(job_id, arguments.data("value", payload), NEW, due)
-        operation = Operation(request_txn=batches.transaction_of(pairs, batches.MAX_OPS))
+        request = self._adding(job_id, arguments.data("value", payload), NEW, due)
+        operation = Operation(request_txn=request)
         return ItemPut(self._keys.job + job_id, operation, prefix_of(self._engine))
 
     def add(self, data: bytes, record: Record, also: Draft, deadline: float) -> Plan[bytes | None]:
         """Add a job in one Txn with `also`; return its key, or None if those conditions fail."""
         due = yield from self._queue.due_after(self._delay, deadline)
         (job_id,) = yield from self._next_ids(1, deadline)
-        draft = self._adding(job_id, data, record, due)
+        draft = Draft().then(*self._adding(job_id, data, record, due).success)
         draft.request.MergeFrom(also.request)
         return self._keys.job + job_id if (yield from self._queue.commit(draft, deadline)) else None
 
     def _put(self, data: bytes, deadline: float) -> Plan[bytes]:
+        engine = self._engine
         due = yield from self._queue.due_after(self._delay, deadline)
         (job_id,) = new_keys(self._priority, 1)
-        # The write itself checks that no ID is later, which saves most puts a read.
-        draft = self._adding(job_id, data, NEW, due)
+        # Try an ID from this host's clock, on condition that no stored ID is later. That saves most
+        # puts the read of the last ID.
+        request = self._adding(job_id, data, NEW, due)
         start, end = self._later_than(job_id)
-        draft.request.compare.add(key=start, range_end=end, target=Condition.VERSION, version=0)
-        timeout = self._engine.left(deadline)
-        if not (yield from self._engine.call(methods.TXN, draft.request, timeout)).succeeded:
+        request.compare.add(key=start, range_end=end, target=Condition.VERSION, version=0)
+        if not (yield from engine.call(methods.TXN, request, engine.left(deadline))).succeeded:
             (job_id,) = yield from self._next_ids(1, deadline)
-            yield from self._queue.commit(self._adding(job_id, data, NEW, due), deadline)
+            request = self._adding(job_id, data, NEW, due)
+            yield from engine.call(methods.TXN, request, engine.left(deadline))
         return self._keys.job + job_id
 
     def _put_named(self, data: bytes, name: bytes, deadline: float) -> Plan[bytes]:
@@ -105,7 +109,7 @@ class Producer:
     def try_named(
         self, data: bytes, record: Record, also: Draft, deadline: float
     ) -> Plan[bytes | None]:
-        """Add or renew the job with the name in `record`, in one Txn with `also`.
+        """Add or update the job with the name in `record`, in one Txn with `also`.
 
         Returns its key; None if the job has changed meanwhile, or the conditions of `also` fail.
         """
@@ -114,11 +118,11 @@ class Producer:
         if job_id is None:
             is_free.request.MergeFrom(also.request)
             return (yield from self.add(data, record, is_free, deadline))
-        draft = yield from self._renewing(job_id, data, record, deadline)
+        draft = yield from self._updating(job_id, data, record, deadline)
         draft.request.MergeFrom(also.request)
         return self._keys.job + job_id if (yield from self._queue.commit(draft, deadline)) else None
 
-    def _renewing(self, job_id: bytes, data: bytes, record: Record, deadline: float) -> Plan[Draft]:
+    def _updating(self, job_id: bytes, data: bytes, record: Record, deadline: float) -> Plan[Draft]:
         """Build the Txn that replaces a named job's value, delay and attempts."""
         assert record.name is not None
         keys = self._keys
@@ -141,8 +145,8 @@ class Producer:
             pairs.update(keys.waiting(job_id, record._replace(old_key=marker.record.old_key), due))
             draft.then(*(delete(key) for key in (marker.key, delay_key) if key not in pairs))
         else:
-            # The job is running. Its ending will see that the name is newer than the marker, and
-            # will then find the new delay in `delay/ID`.
+            # The job is running. When the run ends, its worker will see that the name's key is
+            # newer than the marker, and will requeue the job with the delay in `delay/ID`.
             draft.when(version(ready_key) == 0)
             draft.then(put(delay_key, layout.time_text(due)) if due else delete(delay_key))
         return draft.then(*(put(*pair) for pair in pairs.items()))
@@ -150,33 +154,15 @@ class Producer:
     def _put_many(self, data: list[bytes]) -> Plan[list[bytes]]:
         if not data:
             return []
-        engine = self._engine
         due = yield from self._queue.due_after(self._delay)
         ids = yield from self._next_ids(len(data), None)
-        pairs = [
-            pair for job in zip(ids, data, strict=True) for pair in self._pairs(*job, NEW, due)
-        ]
+        pairs: list[tuple[bytes, bytes]] = []
+        for job_id, payload in zip(ids, data, strict=True):
+            pairs += self._pairs(job_id, payload, NEW, due)
         width = len(pairs) // len(data)
-        keys = [key for key, _ in pairs[::width]]
-        batch = slice(0, 0)
-
-        def send(some: slice, max_ops: int) -> Plan[None]:
-            nonlocal batch
-            batch = some
-            request = batches.transaction_of(pairs[some.start * width : some.stop * width], max_ops)
-            yield from engine.call(methods.TXN, request)
-
-        sizes = batches.checked_sizes(engine, "values", pairs)
-        more = (width - 1) * (batches.OP_BYTES + len(prefix_of(engine)))
-        sizes = [sum(sizes[at : at + width]) + more for at in range(0, len(sizes), width)]
-        try:
-            yield from batches.in_batches(
-                engine, sizes, send, lambda max_ops: batches.puts_capacity(max_ops) // width
-            )
-        except errors.EtcdError as error:
-            batches.note_written(error, keys, batch)
-            raise
-        return keys
+        send = partial(self._engine.call, methods.TXN)
+        yield from batches.write_pairs(self._engine, "values", pairs, send, width)
+        return [key for key, _ in pairs[::width]]
 
     def _next_ids(self, many: int, deadline: float | None) -> Plan[list[bytes]]:
         later = self._later_than(*new_keys(self._priority, 1))
@@ -192,21 +178,20 @@ class Producer:
     def _pairs(
         self, job_id: bytes, data: bytes, record: Record, due: int
     ) -> list[tuple[bytes, bytes]]:
-        return [(self._keys.job + job_id, data), *self._keys.waiting(job_id, record, due)]
-
-    def _adding(self, job_id: bytes, data: bytes, record: Record, due: int) -> Draft:
-        pairs = self._pairs(job_id, data, record, due)
+        """The keys and values of a new job; the first is its payload."""
+        pairs = [(self._keys.job + job_id, data), *self._keys.waiting(job_id, record, due)]
         if record.name:
             pairs.append((self._keys.name + record.name, job_id))
-        draft = Draft()
-        draft.request = batches.transaction_of(pairs, batches.MAX_OPS)
-        return draft
+        return pairs
+
+    def _adding(self, job_id: bytes, data: bytes, record: Record, due: int) -> rpc.TxnRequest:
+        return batches.transaction_of(self._pairs(job_id, data, record, due), batches.MAX_OPS)
 
 
 def holder_of(
     queue: Queue, name: bytes, deadline: float | None
 ) -> Plan[tuple[bytes | None, Draft]]:
-    """Return the ID of the job with a name, or None; and a Txn that holds while there is none."""
+    """Return the ID of the job with a name, or None; and a Txn that compares the name as free."""
     key = queue.keys.name + name
     (found,) = yield from queue.read(get(key), deadline=deadline)
     is_free = Draft().when(mod_revision(key) == (found[0].mod_revision if found else 0))

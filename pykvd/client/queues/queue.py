@@ -47,7 +47,7 @@ class Hints:
     has_ready: bool = False
     """Whether further jobs were ready after the last one that was taken."""
     upkeep_at: float = -math.inf
-    """When due jobs and those of dead workers are next freed, by the client's clock."""
+    """When a busy caller next surveys the queue (see `search`), by the client's clock."""
     contention: int = 0
     """With plain Txns: rises when another worker was faster, and falls with each success."""
     write_seconds: float = 0.0
@@ -155,7 +155,7 @@ class Queue:
     ) -> Plan[TxnResult]:
         """Commit a Txn that may use the spare room of a full store, since it leads to deletions.
 
-        It `is_repeatable` if it does nothing the second time, and so may be retried with etcd too.
+        `is_repeatable` says that a second run does nothing, so it may be retried with etcd too.
         For `in_doubt` see `Engine.call`.
         """
         method = methods.GUARDED_TXN if is_repeatable else methods.TXN
@@ -178,7 +178,7 @@ class Queue:
     ) -> Plan[list[bool | Exception]]:
         """Commit independent moves in few writes; return whether each one's conditions held.
 
-        In place of a move that does not fit a request or the store stands its error.
+        For a move that does not fit a request or the store, the list has the error instead.
         """
         if not drafts:
             return []

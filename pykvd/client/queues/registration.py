@@ -36,7 +36,7 @@ _LOST: Final = "the worker's lease has ended"
 
 
 class Registration(Generic[L]):
-    """One life of a worker: from the write that makes its key until its lease ends."""
+    """A worker's key and lease. A worker whose lease has ended needs a new registration."""
 
     def __init__(self, queue: Queue, session: Session[L], slots: int) -> None:
         self._queue = queue
@@ -69,7 +69,7 @@ class Registration(Generic[L]):
         return lease_of(self.key) == self._lease_id
 
     def held(self, marker: Marker | None) -> Condition:
-        """A guard that holds while the worker lives and has this marker; never without one."""
+        """A condition that holds while the worker lives and has this marker; never for None."""
         if marker is None or not self.is_kept:
             return self.session.guard(never(self.key))
         guard = self.session.guard(mod_revision(marker.key) == marker.revision)
@@ -79,9 +79,10 @@ class Registration(Generic[L]):
     def write(
         self, request: rpc.TxnRequest, take: Take | None, deadline: float | None
     ) -> Plan[rpc.TxnResponse]:
-        """Send a Txn that has no conditions, if the worker lives; raises LeaseLost.
+        """Send a Txn with the condition that the worker lives; raises LeaseLost if it does not.
 
-        The first write also makes the worker's key, whose response then comes last.
+        The first write instead *joins*: it grants the lease, and its last operation puts the
+        worker's key.
         """
         if not self.has_joined:
             return (yield from self._join(request, take, deadline))
@@ -154,8 +155,8 @@ class Registration(Generic[L]):
         if not self.may_exist:
             return
         self.let_go()
-        # The key goes only together with the last marker. So a write that arrives late finds either
-        # no key and does nothing, or its jobs are given back in the next round.
+        # Delete the worker's key only if it has no markers. A take that the network has delayed
+        # then either finds no key and does nothing, or comes first, and the loop frees its jobs.
         draft = Draft().when(version(self.run, prefix=True) == 0).then(delete(self.key))
         while not (yield from self._send_leaving(draft.request, deadline)):
             if not (yield from self.give_back_others(running, deadline)):
@@ -167,7 +168,8 @@ class Registration(Generic[L]):
         yield from self.note_left(deadline)
 
     def _send_leaving(self, request: rpc.TxnRequest, deadline: float | None) -> Plan[bool]:
-        # A later write with the same identity keeps the members from applying the joining write.
+        # If the joining write got no response, use its identity: members then refuse that write,
+        # should it still arrive.
         extension = Extension(WriteRequest(), self._writer) if self._writer else None
         timeout = bounded(self._engine, deadline)
         try:

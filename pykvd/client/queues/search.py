@@ -1,10 +1,15 @@
-"""Finds work for one caller: looks after the queue, takes jobs, and knows how long to sleep."""
+"""Finds jobs for one call of `get`, `claim` or `work`, and tells it how long to sleep.
+
+A *survey* reads the queue's counts and workers, and then frees the jobs that are due or whose
+worker is dead (`upkeep`). Between two surveys a busy caller only takes jobs, and an idle one waits
+for the events of a watch.
+"""
 
 from __future__ import annotations
 
 import math
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
@@ -24,7 +29,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
     from pykvd.client.queues.layout import Record
     from pykvd.client.queues.queue import Queue
-    from pykvd.client.queues.registration import Registration
+    from pykvd.client.queues.taking import Order
     from pykvd.client.values import Event
     from pykvd.pb import rpc_pb2 as rpc
 
@@ -35,7 +40,7 @@ BUSY_PAUSE: Final = 0.25
 POLL_PAUSE: Final = 1.0
 """Seconds between an idle worker's surveys, if no member tells it of dead workers and old items."""
 IDLE_PAUSE = 3.0
-"""Seconds between an idle worker's surveys otherwise. These find jobs behind a stalled watch."""
+"""Seconds between an idle worker's surveys otherwise; they find jobs if its watch has stalled."""
 DUE_MARGIN: Final = 0.001
 """Seconds after a due time at which a worker wakes, so that rounding does not make it early."""
 _MISSED: Final = "no item came in time"
@@ -44,7 +49,7 @@ _MISSED: Final = "no item came in time"
 class Search:
     """One caller's search for jobs.
 
-    A dead worker's jobs come back within their `spread`, except the caller's `running` ones.
+    For `spread` and `running` see `upkeep.free_abandoned`.
     """
 
     def __init__(
@@ -78,7 +83,7 @@ class Search:
         return self._engine.clock() >= (self._hints.upkeep_at if is_busy else self.idle_until)
 
     def outdate(self) -> None:
-        """Have the queue surveyed next."""
+        """Make the caller survey the queue before its next take or sleep."""
         self._hints.upkeep_at = self.idle_until = -math.inf
         self.is_fresh = False
 
@@ -87,12 +92,12 @@ class Search:
         queue = self._queue
         old_reads = yield from self._old.reads(deadline)
         try:
-            seen = yield from upkeep.survey(queue, deadline, *old_reads)
+            seen = yield from upkeep.outline(queue, deadline, *old_reads)
         except errors.PermissionDenied:
             if not old_reads:
                 raise
             self._old.note_denial()
-            seen = yield from upkeep.survey(queue, deadline)
+            seen = yield from upkeep.outline(queue, deadline)
         self._revision = seen.jobs.revision
         self._is_empty = not (seen.jobs.count or any(seen.others))
         moved = yield from upkeep.free_due(queue, seen, deadline)
@@ -103,7 +108,8 @@ class Search:
             moved += yield from upkeep.mark_unmarked(queue)
         yield from self._old.refresh(is_any=any(seen.others))
         self.taker.saw(self._revision, has_ready=bool(seen.ready.count) or True in moved)
-        # After a move, also another worker's, the survey is out of date: more jobs may be due.
+        # A move has either applied (True) or lost to another worker's (False). In both cases the
+        # survey is out of date, and more jobs may be due.
         self.is_fresh = not any(isinstance(each, bool) for each in moved)
         due_at = math.inf if self.is_fresh else -math.inf
         if seen.delayed and (due := layout.time_in(seen.delayed[0].key[len(queue.keys.due) :])):
@@ -112,25 +118,19 @@ class Search:
         self.idle_until = min(now + (IDLE_PAUSE if self._is_woken() else POLL_PAUSE), due_at)
         self._hints.upkeep_at = min(now + BUSY_PAUSE, due_at)
 
-    def take(
-        self,
-        worker: Registration[Any] | None,
-        count: int,
-        finished: list[bytes],
-        deadline: float | None,
-    ) -> Plan[list[Taken]]:
-        """As `Taker.take`; old items come before the new jobs of their priority."""
+    def take(self, order: Order) -> Plan[list[Taken]]:
+        """As `Taker.take`; items of earlier releases come before the jobs of their priority."""
         self.is_fresh = False
-        priority = self._old.first_priority() if count else None
+        priority = self._old.first_priority() if order.count_max else None
         if priority is None:
-            return (yield from self.taker.take(worker, count, finished, b"", deadline))
-        if finished or priority != FIRST_PRIORITY:
-            had_finished = bool(finished)
-            taken = yield from self.taker.take(worker, count, finished, priority, deadline)
+            return (yield from self.taker.take(order))
+        had_finished = bool(order.finished)
+        if had_finished or priority != FIRST_PRIORITY:
+            taken = yield from self.taker.take(order._replace(before=priority))
             if taken or had_finished:
                 return taken
-        write = partial(self.taker.write, worker, take=None, deadline=deadline)
-        adopted = yield from self._old.take(write, worker.run if worker else None, count)
+        run = order.worker.run if order.worker else None
+        adopted = yield from self._old.take(partial(self.taker.write, order), run, order.count_max)
         return [Taken(*each) for each in adopted]
 
     def watch(self) -> Watcher:
@@ -145,11 +145,12 @@ class Search:
         return Watcher(self._engine, request, None)
 
     def _is_woken(self) -> bool:
+        """Whether members send this queue's idle workers wake-ups, instead of all events."""
         base = prefix_of(self._engine) + self._queue.keys.base
         return self._queue.has_member_support and is_watchable(base)
 
     def note(self, events: Iterable[Event]) -> None:
-        """Take in what the watch has told."""
+        """Learn from the watch's events whether a job is ready, or a survey is needed."""
         keys = self._queue.keys
         is_woken = self._is_woken()
         for event in events:

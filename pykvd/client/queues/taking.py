@@ -36,6 +36,7 @@ PLAIN_MAX: Final = (MAX_OPS - 3) // 5
 FALLBACKS: Final = 7
 """Further markers that a plain Txn for one job tries, in case other workers have been faster."""
 CONTENTION_MAX: Final = 6
+"""The limit of `Hints.contention`, and so of the random pause before a plain Txn."""
 
 
 class Taken(NamedTuple):
@@ -45,8 +46,22 @@ class Taken(NamedTuple):
     payload: bytes
 
 
+class Order(NamedTuple):
+    """What one write is to take, and to delete."""
+
+    worker: Registration[Any] | None
+    """Who gets the jobs. None for `get`, which deletes them."""
+    count_max: int
+    """The most jobs to take."""
+    finished: list[bytes]
+    """The IDs of the worker's finished jobs. The write removes from the list those it deletes."""
+    deadline: float | None = None
+    before: bytes = b""
+    """If not empty, only jobs with smaller IDs are taken."""
+
+
 class Taker:
-    """Takes jobs for one caller: for its `worker`, or without one by deleting them."""
+    """Takes jobs for one call of `get`, `claim` or `work`."""
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
@@ -64,32 +79,15 @@ class Taker:
         self.revision = revision
         self.has_ready = self._hints.has_ready = has_ready
 
-    def take(
-        self,
-        worker: Registration[Any] | None,
-        count: int,
-        finished: list[bytes],
-        before: bytes,
-        deadline: float | None,
-    ) -> Plan[list[Taken]]:
-        """Make one write that takes up to `count` jobs, only with IDs below `before` if given.
-
-        The write also deletes the first of the `finished` jobs, whose IDs then leave that list.
-        Raises LeaseLost.
-        """
+    def take(self, order: Order) -> Plan[list[Taken]]:
+        """Carry out an order in one write; raises LeaseLost."""
         if self._queue.has_member_support:
             with contextlib.suppress(errors.Unimplemented):
-                return (yield from self._by_member(worker, count, finished, before, deadline))
-        return (yield from self.by_txn(worker, count, finished, before, deadline))
+                return (yield from self._by_member(order))
+        return (yield from self.by_txn(order))
 
-    def _by_member(
-        self,
-        worker: Registration[Any] | None,
-        count: int,
-        finished: list[bytes],
-        before: bytes,
-        deadline: float | None,
-    ) -> Plan[list[Taken]]:
+    def _by_member(self, order: Order) -> Plan[list[Taken]]:
+        worker, count, finished, _, before = order
         keys = self._keys
         request = rpc.TxnRequest()
         request.success.add().request_delete_range.key = keys.ready
@@ -99,7 +97,7 @@ class Taker:
         else:
             request.success.add().request_delete_range.key = keys.job
         take = Take(count=min(count, TAKE_MAX), finished=finished[:TAKE_MAX], before=before)
-        response = yield from self.write(worker, request, take, deadline)
+        response = yield from self.write(order, request, take)
         del finished[:TAKE_MAX]
         markers, jobs = (each.response_range for each in response.responses[:2])
         revision = response.header.revision
@@ -114,15 +112,9 @@ class Taker:
             taken.append(Taken(Marker(place + job_id, job_id, revision, record), job.value))
         return taken
 
-    def by_txn(
-        self,
-        worker: Registration[Any] | None,
-        count: int,
-        finished: list[bytes],
-        before: bytes,
-        deadline: float | None,
-    ) -> Plan[list[Taken]]:
-        """As `take`, with etcd's calls. With a `count` of 0 the write only deletes."""
+    def by_txn(self, order: Order) -> Plan[list[Taken]]:
+        """As `take`, with etcd's calls. If the order takes no job, the write only deletes."""
+        worker, count, finished, deadline, before = order
         keys = self._keys
         most = self._plain_max
         ending = finished[:most]
@@ -133,7 +125,7 @@ class Taker:
             yield from self._give_way(deadline)
             (seen,) = yield from self._queue.read(reading, deadline=deadline)
             self.saw(seen.revision, has_ready=bool(seen))
-        # A Txn must not write a key twice, as it would for the second marker of a finished job.
+        # Skip a finished job that has a second marker, or the Txn would write its keys twice.
         markers = [each for each in map(keys.marker, seen or ()) if each.job_id not in ending]
         markers = [each for each in markers if not before or each.job_id < before]
         if count == 1:
@@ -150,12 +142,12 @@ class Taker:
             request.success.add().request_delete_range.key = worker.run + job_id
         began = self._queue.engine.clock()
         try:
-            response = yield from self.write(worker, request, None, deadline)
+            response = yield from self.write(order, request)
         except errors.TooManyOps:
             if most == 1:
                 raise
             self._plain_max //= 2
-            return (yield from self.by_txn(worker, count, finished, before, deadline))
+            return (yield from self.by_txn(order))
         if not (done := txn_result(request, response)):
             raise errors.DataLoss("the server has refused a write without a condition")
         del finished[:most]
@@ -169,7 +161,7 @@ class Taker:
         keys = self._keys
         following: list[Operation] = []
         for markers in reversed(choices):
-            # A marker that has come since, and sorts before a chosen one, must go first.
+            # Fail if a marker was added since that sorts before a chosen one: its job goes first.
             draft = Draft().when(mod_revision(keys.ready, markers[-1].key + b"\0") < revision + 1)
             for marker in markers:
                 job_key = keys.job + marker.job_id
@@ -215,7 +207,7 @@ class Taker:
         return [Taken(marker, job[0].value) for marker, job in pairs if job]
 
     def _give_way(self, deadline: float | None) -> Plan[None]:
-        """All idle workers see a new job at once. After a random pause, most find it taken."""
+        """Pause at random if other workers were faster lately; etcd wakes them all for each job."""
         if self._hints.contention:
             pause = retry.after_conflict(self._hints.contention, self._hints.write_seconds)
             yield Pause(
@@ -223,14 +215,10 @@ class Taker:
             )
 
     def write(
-        self,
-        worker: Registration[Any] | None,
-        request: rpc.TxnRequest,
-        take: Take | None,
-        deadline: float | None,
+        self, order: Order, request: rpc.TxnRequest, take: Take | None = None
     ) -> Plan[rpc.TxnResponse]:
-        """Send a Txn that takes jobs, for a worker or for `get`."""
-        if worker:
-            return worker.write(request, take, deadline)
+        """Send a Txn that takes jobs for an order; raises LeaseLost."""
+        if order.worker:
+            return order.worker.write(request, take, order.deadline)
         engine = self._queue.engine
-        return registration.write(engine, request, take, bounded(engine, deadline))
+        return registration.write(engine, request, take, bounded(engine, order.deadline))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import defaultdict
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.client import errors
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from pykvd.client.queues.layout import Marker
     from pykvd.client.queues.queue import Queue
     from pykvd.client.txn import Operation
-    from pykvd.client.values import RangeResult
+    from pykvd.client.values import KeyValue, RangeResult
 
 DUE_AT_ONCE: Final = 4 * MOVES_AT_ONCE
 
@@ -47,15 +48,48 @@ class Survey(NamedTuple):
     workers: RangeResult
     others: list[RangeResult]
     """The results of the caller's own reads."""
+    deleted: frozenset[bytes] = frozenset()
+    """The markers that `survey` has left out, because their jobs' keys were deleted."""
+
+    @property
+    def markers(self) -> int:
+        """The number of markers in all states."""
+        return self.ready.count + self.due.count + self.delayed.count + self.running.count
 
     @property
     def has_unmarked_jobs(self) -> bool:
         """Whether there are more jobs than markers."""
-        states = self.ready, self.due, self.delayed, self.running
-        return self.jobs.count > sum(each.count for each in states)
+        return self.jobs.count > self.markers
 
 
 def survey(queue: Queue, deadline: float | None, *others: Operation) -> Plan[Survey]:
+    """As `outline`, but without the markers of deleted jobs; raises Compacted.
+
+    A plain deletion of a job's key leaves its marker until a worker comes to it. Only while there
+    are such markers does this read all keys of the queue.
+    """
+    seen = yield from outline(queue, deadline, *others)
+    if seen.markers <= seen.jobs.count:
+        return seen
+    keys = queue.keys
+    jobs, markers = yield from _jobs_and_markers(queue, seen.jobs.revision)
+    deleted = frozenset(each.key for each in markers if each.job_id not in jobs)
+
+    def without_deleted(found: RangeResult, start: bytes, end: bytes) -> RangeResult:
+        count = found.count - sum(start <= key < end for key in deleted)
+        return replace(found, kvs=[each for each in found if each.key not in deleted], count=count)
+
+    later = keys.due_at(seen.now + 1)
+    return seen._replace(
+        ready=without_deleted(seen.ready, keys.ready, prefix_end(keys.ready)),
+        due=without_deleted(seen.due, keys.due, later),
+        delayed=without_deleted(seen.delayed, later, prefix_end(keys.due)),
+        running=without_deleted(seen.running, keys.run, prefix_end(keys.run)),
+        deleted=deleted,
+    )
+
+
+def outline(queue: Queue, deadline: float | None, *others: Operation) -> Plan[Survey]:
     """Read a queue's state, in a time that does not grow with its backlog."""
     keys = queue.keys
     now = yield from queue.now(deadline)
@@ -89,7 +123,7 @@ def free_due(queue: Queue, seen: Survey, deadline: float | None) -> Plan[list[bo
 def abandoned(
     queue: Queue, seen: Survey, deadline: float | None, revision: int = 0
 ) -> Plan[list[Marker]]:
-    """Read the markers of the workers that are gone: those between the live workers' markers."""
+    """Read the markers of dead workers, which lie in the gaps between the live workers' folders."""
     if not seen.running.count:
         return []
     keys = queue.keys
@@ -101,7 +135,8 @@ def abandoned(
         for found in (yield from queue.read(*reads[at : at + MOVES_AT_ONCE], deadline=deadline)):
             markers += map(keys.marker, found)
     # A newer marker may belong to a worker that has come since the survey.
-    return [each for each in markers if each.revision <= seen.workers.revision]
+    older = (each for each in markers if each.revision <= seen.workers.revision)
+    return [each for each in older if each.key not in seen.deleted]
 
 
 def free_abandoned(
@@ -113,8 +148,9 @@ def free_abandoned(
 ) -> Plan[list[bool | Exception]]:
     """Count an attempt for each job of a dead worker, and have it wait again.
 
-    One of a worker's jobs may have killed it. So they come back at random times within their
-    `spread`, and are unlikely to meet again. The caller's own `running` markers are spared.
+    One of a worker's jobs may have killed it. So each gets a random delay of up to `spread`
+    seconds, and they are unlikely to run together again. The markers in `running` are left alone:
+    the caller still runs those jobs, although it has lost its lease.
     """
     by_worker = defaultdict(list)
     for marker in (yield from abandoned(queue, seen, deadline)):
@@ -140,11 +176,9 @@ def mark_unmarked(queue: Queue) -> Plan[list[bool | Exception]]:
     keys = queue.keys
     (start,) = yield from queue.read(get(keys.job, count_only=True))
     with contextlib.suppress(errors.Compacted):
-        jobs = yield from queue.scan(keys.job, start.revision, keys_only=True)
-        unmarked = {each.key[len(keys.job) :]: each for each in jobs}
-        for prefix in (keys.ready, keys.due, keys.run):
-            for pair in (yield from queue.scan(prefix, start.revision, keys_only=True)):
-                unmarked.pop(keys.marker(pair).job_id, None)
+        unmarked, markers = yield from _jobs_and_markers(queue, start.revision)
+        for marker in markers:
+            unmarked.pop(marker.job_id, None)
         named = yield from queue.scan(keys.name, start.revision)
         names = {each.value: each.key[len(keys.name) :] for each in named}
         delays = yield from queue.scan(keys.delay, start.revision)
@@ -154,8 +188,21 @@ def mark_unmarked(queue: Queue) -> Plan[list[bool | Exception]]:
             pairs = keys.waiting(job_id, Record(name=names.get(job_id)), times.get(job_id, 0))
             draft = Draft().when(mod_revision(job.key) == job.mod_revision)
             draft.when(version(keys.ready + job_id) == 0)
-            # Touching the job fails the same move of any other worker, wherever the marker is then.
+            # Rewrite the job's key, so that another worker's attempt at this repair fails even if
+            # the new marker has moved on by then.
             touch = put(job.key, b"", ignore_value=True, ignore_lease=True)
             drafts.append(draft.then(touch, *(put(*pair) for pair in pairs)))
         return (yield from queue.commit_moves(drafts))
     return []
+
+
+def _jobs_and_markers(
+    queue: Queue, revision: int
+) -> Plan[tuple[dict[bytes, KeyValue], list[Marker]]]:
+    """Read all jobs by their IDs, and all markers; both without values."""
+    keys = queue.keys
+    jobs = yield from queue.scan(keys.job, revision, keys_only=True)
+    markers: list[Marker] = []
+    for prefix in (keys.ready, keys.due, keys.run):
+        markers += map(keys.marker, (yield from queue.scan(prefix, revision, keys_only=True)))
+    return {each.key[len(keys.job) :]: each for each in jobs}, markers

@@ -1,6 +1,6 @@
 """`work`: a worker that keeps a number of slots busy with jobs, under one lease.
 
-Three parties share a `Worker`, as threads or as tasks:
+A `Worker` is used by three kinds of thread, or of task:
 
 - `run` is the only one that talks to the store. It ends finished jobs and takes new ones.
 - The slots call `begin` and `report` around the handler.
@@ -26,6 +26,7 @@ from pykvd.client.inputs import arguments
 from pykvd.client.queues import dead_letters, endings, results
 from pykvd.client.queues.registration import Registration
 from pykvd.client.queues.search import Search
+from pykvd.client.queues.taking import Order
 from pykvd.client.recipes.session import L
 from pykvd.client.recipes.waiting import is_transient
 from pykvd.client.runtime.log import jobs_logger
@@ -49,7 +50,7 @@ if TYPE_CHECKING:
 TTL: Final = 20
 """Seconds after a process's death until its jobs are free for others."""
 STOP_POLL: Final = 0.25
-"""Seconds between two looks at `stop`, which is only ever asked `is_set()`."""
+"""Seconds between two calls of `stop.is_set()`. Polling works with any kind of event."""
 LEAVE_WAIT: Final = 0.5
 """Seconds that a stopped worker without jobs waits for the deletion of its key."""
 CHECK_PAUSE: Final = 3.0
@@ -122,7 +123,7 @@ class Worker(Generic[L]):
         self.wake: Signal
         """Wakes `run`; the slots assign it."""
 
-        # Shared by all three parties.
+        # Shared by `run`, the slots, and the caller of `work`.
         self._running: dict[Run[L], float] = {}
         """The runs in a handler, each with its deadline. Whoever removes one reports its ending."""
         self._reports: deque[tuple[Run[L], Ending]] = deque()
@@ -148,7 +149,9 @@ class Worker(Generic[L]):
         self._watcher: Watcher | None = None
         self._events: deque[Event] = deque()
         self._check_at = math.inf
-        self._is_lost = self._is_in_doubt = self._has_started = False
+        self._has_started = False
+        self._is_in_doubt = False
+        """Whether the last step has failed, so that a write may have applied without a response."""
 
     # For the slots
 
@@ -206,8 +209,9 @@ class Worker(Generic[L]):
         jobs_logger().warning(text, quoted(run.key), str(failure))
         self._full_streak += 1
         self._pause_until = self._clock() + _backoff(self._full_streak)
-        # The job keeps its place in the queue. Its delay must outgrow the worker's pauses, or a few
-        # jobs that always fail so would be free again at each take, and block all others.
+        # The job keeps its place in the queue, so its delay must be longer than the worker's
+        # pauses. Otherwise a few jobs that always raise NoSpace would be first at each take, and
+        # block all others.
         delay = FULL_DELAY + BACKOFF_MAX * (self._full_streak - 1)
         return endings.given_back(run.marker, min(delay, FULL_DELAY_MAX))
 
@@ -257,7 +261,7 @@ class Worker(Generic[L]):
             self._is_stopped = True
         return self.error is None and not self._is_stopped
 
-    # The talk with the store
+    # For the thread or task that calls the store
 
     def run(self, start: Callable[[list[Run[L]]], None]) -> Plan[None]:
         """Give jobs to `start` until the worker ends. Errors are left in `error`."""
@@ -288,10 +292,12 @@ class Worker(Generic[L]):
             except errors.EtcdError as error:
                 if not is_transient(error):
                     raise
-                self._is_lost |= isinstance(error, errors.LeaseLost | errors.LeaseNotFound)
+                if isinstance(error, errors.LeaseLost | errors.LeaseNotFound):
+                    self._worker.let_go()
                 self._is_in_doubt = True
                 jobs_logger().warning("%s is waiting for the store: %s", self._what, str(error))
-                # A stopped worker outlasts no outage, but tries once more after a lost lease.
+                # A stopped worker does not wait for the end of an outage. After another error, such
+                # as a lost lease, it tries once more to store the endings of its jobs.
                 is_hopeless = failures or isinstance(error, errors.Unavailable)
                 if is_hopeless and not (self._goes_on() or self._running):
                     return
@@ -340,15 +346,14 @@ class Worker(Generic[L]):
         return self.slots - len(self.held) + len(self._finished)
 
     def _stay_registered(self) -> Plan[None]:
-        """Join under a new ID if the lease is lost, and give back markers that no slot has."""
+        """Register, under a new ID if the lease is lost; give back taken jobs that no slot has."""
         worker = self._worker
-        if worker.may_exist and (self._is_lost or not worker.is_kept or not worker.has_joined):
+        if worker.may_exist and not (worker.is_kept and worker.has_joined):
             self._endings += [(run, endings.Success(run.marker)) for run in self._finished]
             self._finished.clear()
             yield from worker.leave(self._held_keys())
             self._worker = worker = Registration(self._queue, self._session, self.slots)
             self._check_at = math.inf
-        self._is_lost = False
         if not worker.has_joined and self._goes_on():
             yield from worker.write(Draft().request, None, None)
             self._check_at = self._clock() + CHECK_PAUSE
@@ -399,10 +404,10 @@ class Worker(Generic[L]):
         self._is_taking = True
         ids = [run.marker.job_id for run in self._finished]
         try:
-            taken = yield from self._search.take(worker, count, ids, None)
+            taken = yield from self._search.take(Order(worker, count, ids))
         except errors.NoSpace:
             while ids:  # deleting needs no room, and makes some
-                yield from self._search.taker.by_txn(worker, 0, ids, b"", None)
+                yield from self._search.taker.by_txn(Order(worker, 0, ids))
             raise
         finally:
             done = len(self._finished) - len(ids)

@@ -116,33 +116,53 @@ def put_many(
         arguments.key("mapping", key): arguments.data("mapping", value)
         for key, value in mapping.items()
     }
-    pairs = list(by_key.items())
     seconds = 0 if ttl is None else arguments.ttl(ttl)
-    sizes = checked_sizes(engine, "mapping", pairs)
-    batch = slice(0, 0)
 
-    def send(some: slice, max_ops: int) -> Plan[None]:
-        nonlocal batch
-        batch = some
-        request = transaction_of(pairs[some], max_ops)
+    def send(request: rpc.TxnRequest) -> Plan[object]:
         for put in requests.puts_of(request) if seconds else ():
             requests.set_ttl(put, seconds)
         # Send a single pair as a Put, because the largest values do not fit into a Txn.
-        if some.stop - some.start == 1:
-            yield from calls.put(engine, request.success[0].request_put, timeout)
-        elif seconds:
-            yield from expiring.write(engine, methods.TXN, request, timeout, one_lease=True)
-        else:
-            yield from engine.call(methods.TXN, request, timeout)
+        if len(request.success) == 1:
+            return calls.put(engine, request.success[0].request_put, timeout)
+        if seconds:
+            return expiring.write(engine, methods.TXN, request, timeout, one_lease=True)
+        return engine.call(methods.TXN, request, timeout)
+
+    yield from write_pairs(engine, "mapping", list(by_key.items()), send)
+
+
+def write_pairs(
+    engine: Engine,
+    field: str,
+    pairs: Sequence[tuple[bytes, bytes]],
+    send: Callable[[rpc.TxnRequest], Plan[object]],
+    width: int = 1,
+) -> Plan[None]:
+    """Have `send` write the pairs in order, in as few Txns as the servers allow.
+
+    Each `width` pairs are one item, which is never split. An error lists the items that are
+    written, and those that may be, by their first keys. Raises ValueError, which names the argument
+    `field`, if a pair is too large for any request.
+    """
+    sizes = _checked_sizes(engine, field, pairs)
+    if width > 1:
+        further_ops = (width - 1) * (OP_BYTES + len(prefix_of(engine)))
+        sizes = [sum(sizes[at : at + width]) + further_ops for at in range(0, len(sizes), width)]
+    batch = slice(0, 0)
+
+    def send_items(some: slice, max_ops: int) -> Plan[None]:
+        nonlocal batch
+        batch = some
+        yield from send(transaction_of(pairs[some.start * width : some.stop * width], max_ops))
 
     try:
-        yield from in_batches(engine, sizes, send, puts_capacity)
+        yield from in_batches(engine, sizes, send_items, lambda ops: puts_capacity(ops) // width)
     except errors.EtcdError as error:
-        note_written(error, list(by_key), batch)
+        _note_written(error, [key for key, _ in pairs[::width]], batch)
         raise
 
 
-def checked_sizes(engine: Engine, field: str, pairs: Sequence[tuple[bytes, bytes]]) -> list[int]:
+def _checked_sizes(engine: Engine, field: str, pairs: Sequence[tuple[bytes, bytes]]) -> list[int]:
     """Return the size of each pair; raises ValueError if one alone is too large for a request."""
     sizes = [len(key) + len(value) for key, value in pairs]
     limit = engine.max_request_bytes - len(prefix_of(engine))
@@ -152,7 +172,7 @@ def checked_sizes(engine: Engine, field: str, pairs: Sequence[tuple[bytes, bytes
     return sizes
 
 
-def note_written(error: errors.EtcdError, keys: list[bytes], failed: slice) -> None:
+def _note_written(error: errors.EtcdError, keys: list[bytes], failed: slice) -> None:
     """Record in a failed batch's error which keys are written, and which may be."""
     error.written = keys[: failed.start]
     in_doubt = error.maybe_applied or isinstance(error, errors.ClientClosed)

@@ -1,6 +1,6 @@
 """Queues and claims with blocking calls.
 
-Several threads may share a claim: each use competes separately (see `recipes.acquisitions`).
+Several threads may share a claim: each use competes separately (see `locks.acquisitions`).
 """
 
 # Written by `make generate` from pykvd/client/aio/queues.py: change that one.

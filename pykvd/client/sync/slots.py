@@ -112,7 +112,7 @@ class _Slots:
             self.callers_bell.wait(self._worker.expire(self.abandon))
 
     def abandon(self, run: Run[Lease]) -> None:
-        """Leave a thread whose time is up to itself; the slot gets a new one."""
+        """Stop waiting for a handler that has timed out; its slot gets a new thread."""
         self._abandoned += 1
         self._hung = {each for each in (*self._hung, run) if each in self._in_handler}
         if len(self._hung) >= HUNG_MAX:

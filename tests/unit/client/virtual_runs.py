@@ -1,5 +1,6 @@
 """Running recipes against a member on virtual time."""
 
+import asyncio
 from contextlib import suppress
 from types import SimpleNamespace
 
@@ -29,6 +30,13 @@ async def work(queue, *, fails=False, **options):
 
 async def take(queue, call, **options):
     return await queue.get(**options) if call == "get" else (await work(queue, **options))[0]
+
+
+async def until_counts(queue, counts, seconds=30):
+    """Wait until a queue has these numbers of waiting, claimed, delayed and failed jobs."""
+    async with asyncio.timeout(seconds):
+        while await queue.counts() != counts:  # noqa: ASYNC110 - no event tells of a due time
+            await asyncio.sleep(0.5)
 
 
 async def fill(client, put, **limit):

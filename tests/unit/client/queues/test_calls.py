@@ -10,9 +10,10 @@ import pytest
 from pykvd.client import LeaseLost, QueueEmpty, Unavailable, put, version
 from pykvd.client.errors import NoSpace
 from pykvd.common import clocks
+from tests.harness import eventually
 from tests.unit.client.simulated import member
 from tests.unit.client.simulated.network import Faults
-from tests.unit.client.virtual_runs import at_level, running, take, work
+from tests.unit.client.virtual_runs import at_level, running, take, until_counts, work
 
 pytestmark = pytest.mark.slow
 
@@ -108,7 +109,7 @@ def test_a_lock_election_or_barrier_waiter_survives_an_outage_that_begins_as_it_
     @running(world)
     async def _(client):
         blocks = [asyncio.ensure_future(block(client, 5))]
-        await asyncio.sleep(1)
+        await eventually(lambda: world.store.keys(b"x/"), "the first key")
         blocks.append(asyncio.ensure_future(block(client, 1)))
         await asyncio.sleep(3)
         sound, ends = world.network.unary, []
@@ -128,7 +129,7 @@ def test_double_barrier_enter_raises_lease_lost_if_its_key_is_deleted_while_it_w
     @running(world)
     async def _(client):
         waiting = asyncio.ensure_future(client.double_barrier("x", 2).enter())
-        await asyncio.sleep(1)
+        await eventually(lambda: world.store.keys(b"x/"), "the waiter's key")
         await client.delete("x/", prefix=True)
         with pytest.raises(LeaseLost):
             await waiting
@@ -172,7 +173,7 @@ def test_put_many_keeps_the_order_across_transactions_and_lost_responses(make, d
         assert keys == world.store.keys(b"q#/job/")
         assert 1 < world.store.history.revision - 1 < 20
         assert await queue.counts() == ((0, 0, 40, 0) if delay else (40, 0, 0, 0))
-        await asyncio.sleep(10)
+        await until_counts(queue, (40, 0, 0, 0))
         assert [await queue.get() for _ in values] == values
 
 
@@ -251,7 +252,8 @@ def test_queue_cancel_finds_a_job_that_an_interrupted_get_has_put_back(world, ma
         key = await queue.put("a", *rest)
         getting = asyncio.ensure_future(queue.get())
         world.store.changed.append(lambda: world.loop.call_soon(getting.cancel))
-        await asyncio.sleep(5)
+        await asyncio.wait([getting])
+        await eventually(lambda: world.store.keys(b"q#/job/"), "the job's return", 5)
         assert any(change.deleted for change in world.store.history)
         assert (await queue.cancel(key), world.store.keys(b"")) == (True, [])
 
@@ -376,6 +378,6 @@ def test_a_server_with_few_operations_for_a_txn_still_gives_all_jobs(monkeypatch
     async def _(client):
         queue = client.queue("q")
         await queue.put_many([""] * 60, delay=1)
-        await asyncio.sleep(2)
+        await until_counts(queue, (60, 0, 0, 0))
         await queue.work(lambda _: None, concurrency=50, burst=True)
         assert not world.store.keys(b"")

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from pykvd.client import JobFailed, JobNotFound
+from tests.harness import eventually
 from tests.unit.client.virtual_runs import running, work
 
 pytestmark = pytest.mark.slow
@@ -132,7 +133,7 @@ def test_a_result_is_stored_by_the_write_that_finishes_its_job_and_expires(world
         history = world.store.history
         ends = {history.end_of(kv) for kv in history.at(2, b"q#/job/")}
         assert {kv.mod_revision for kv in history.now()} == ends
-        await asyncio.sleep(8)
+        await eventually(lambda: not world.store.keys(b"q#/result/"), "the results' end", 8)
         with pytest.raises(JobNotFound):
             await queue.result(keys[0])
         assert not world.store.keys(b"")

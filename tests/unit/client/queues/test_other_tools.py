@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 from pykvd.client import errors
-from tests.unit.client.virtual_runs import running, work
+from tests.harness import eventually
+from tests.unit.client.virtual_runs import running, until_counts, work
 
 pytestmark = pytest.mark.slow
 
@@ -68,6 +69,22 @@ def test_a_job_without_a_marker_gets_one_with_its_name_and_delay(world, folder):
         assert await drain(client.queue("q")) == ALL[:1]
 
 
+@pytest.mark.parametrize(
+    ("value", "counts"),
+    [(b"ready", (0, 1, 1, 0)), (b"running", (1, 0, 1, 0)), (b"delayed", (1, 1, 0, 0))],
+)
+def test_a_job_whose_key_is_deleted_is_not_counted(world, value, counts):
+    @running(world)
+    async def _(client):
+        await fill(queue := client.queue("q"))
+        (key,) = [kv.key for kv in await client.range("q#/job/", prefix=True) if kv.value == value]
+        await client.delete(key)
+        assert await queue.counts() == counts
+        await client.delete("q#/worker/", prefix=True)
+        assert await queue.counts() == (counts[0] + counts[1], 0, counts[2], 0)
+        await until_counts(queue, (2, 0, 0, 0))
+
+
 def test_markers_without_jobs_are_dropped(world):
     @running(world)
     async def _(client):
@@ -83,7 +100,7 @@ def test_a_live_worker_gives_back_a_finished_job_that_a_revert_has_put_under_it(
     async def _(client):
         await client.queue("q").put("a")
         draining = asyncio.ensure_future(drain(client.queue("q"), 10))
-        await asyncio.sleep(1)
+        await eventually(lambda: not world.store.keys(b"q#/job/"), "the job's end")
         taken = next(each.kv for each in world.store.history if b"/run/" in each.kv.key)
         await client.revert("q#/", revision=taken.mod_revision)
         assert await draining == [(b"a", None)] * 2
@@ -111,7 +128,7 @@ def test_undo_of_a_prefix_takes_back_an_accident_and_not_the_work_done_since(wor
         accident = await client.delete("app/", prefix=True)
         queue = client.queue("app/q")
         await queue.put_many(["job"] * 9, delay=1)
-        await asyncio.sleep(2)
+        await until_counts(queue, (9, 0, 0, 0))
         await work(queue, fails=True)
         await work(queue)
         await queue.cancel(await queue.put("", name="doc", delay=5))

@@ -15,7 +15,7 @@ from pykvd.client import GiveUp, Retry, errors
 from tests.unit.client.simulated.actors import Interrupt
 from tests.unit.client.simulated.network import Faults
 from tests.unit.client.simulated.world import MEMBERS
-from tests.unit.client.virtual_runs import as_actor, at_level, running, work
+from tests.unit.client.virtual_runs import as_actor, at_level, running, until_counts, work
 
 pytestmark = pytest.mark.slow
 both_clients = pytest.mark.parametrize("kind", ["asyncio", "blocking"])
@@ -535,7 +535,7 @@ def test_the_jobs_of_a_dead_worker_come_back_spread_over_the_retry_delay_and_a_l
         async with world.client(2) as dying:
             hanging = dying.queue(f"q{count}").work(lambda _: asyncio.sleep(999), concurrency=count)
             hanging = asyncio.ensure_future(hanging)
-            await asyncio.sleep(1)
+            await until_counts(queue, (0, count, 0, 0))
             world.network.cut_off.add(2)
             await client.delete(f"q{count}#/worker/", prefix=True)
             began = world.loop.time()
