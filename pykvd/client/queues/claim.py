@@ -165,11 +165,11 @@ class Claim(Generic[L]):
             # Try to end the job and delete the worker's key in one write. That fails only if the
             # claim is lost, or the job's name was put again.
             draft = yield from endings.transaction(queue, ending, None)
-            draft.when(worker.is_alive()).then(delete(worker.key)).otherwise(get(worker.key))
-            done = yield from queue.commit_move(draft, in_doubt=partial(doubts.append, True))
-            if done:
+            draft.when(worker.is_alive()).then(delete(worker.key))
+            if (yield from queue.commit_move(draft, in_doubt=partial(doubts.append, True))):
                 return (yield from worker.note_left())
-            self.was_lost |= not (done.responses[0] or doubts)
+            (registered,) = yield from queue.read(get(worker.key))
+            self.was_lost |= not (registered or doubts)
         outcomes = yield from endings.store(queue, [ending])
         _raise_refusal(outcomes)
         # After a lost response, it may be our own first attempt that has moved the marker.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final, Generic
 
 from pykvd.client import errors
@@ -16,7 +17,7 @@ from pykvd.client.recipes.keys import new_keys
 from pykvd.client.recipes.session import L, is_kept
 from pykvd.client.services import expiring, leases
 from pykvd.client.services.cancellation import bounded, was_refused
-from pykvd.client.txn import Draft, delete, lease_of, mod_revision, never, put, version
+from pykvd.client.txn import Draft, delete, lease_of, mod_revision, never, version
 from pykvd.pb.writes_pb2 import WriteRequest
 
 if TYPE_CHECKING:
@@ -95,9 +96,9 @@ class Registration(Generic[L]):
     def _join(
         self, request: rpc.TxnRequest, take: Take | None, deadline: float | None
     ) -> Plan[rpc.TxnResponse]:
-        about = {"host": socket.gethostname(), "pid": os.getpid(), "slots": self._slots}
-        request.success.append(put(self.key, layout.encode_fields(about)))
-        own_key = request.success[-1].request_put
+        own_key = request.success.add().request_put
+        own_key.key = self.key
+        own_key.value = _description(socket.gethostname(), os.getpid(), self._slots)
         own_key.lease = self._lease_id = leases.new_id()
         self.may_exist = True
         fields = WriteRequest(spare_room=True, take=take)
@@ -180,6 +181,12 @@ class Registration(Generic[L]):
                 raise
             self._writer = None
             return (yield from self._send_leaving(request, deadline))
+
+
+@lru_cache(maxsize=8)
+def _description(host: str, pid: int, slots: int) -> bytes:
+    """The value of a worker's key; cached, because each `claim` writes one."""
+    return layout.encode_fields({"host": host, "pid": pid, "slots": slots})
 
 
 def write(
