@@ -102,9 +102,9 @@ def blocking_backlog(meter: Meter, jobs: int) -> Rows:
     return rows
 
 
-def _claim_one(queue: Queue) -> None:
-    with queue.claim():
-        pass
+def _claim_one(queue: Queue) -> bytes:
+    with queue.claim() as value:
+        return value
 
 
 def _work_off(queue: Queue, jobs: int) -> None:
@@ -121,7 +121,7 @@ def _work_off(queue: Queue, jobs: int) -> None:
 
 def calls_beside(meter: Meter, state: str, others: int) -> Rows:
     """Time each way of adding and removing a job, while the queue has `others` jobs in a state."""
-    rows = {}
+    rows: Rows = {}
 
     def measure(row: str, count: int, work: Callable[[], object]) -> None:
         # The store writes its file in the background; the row must not pay for earlier writes.
