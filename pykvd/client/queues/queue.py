@@ -13,6 +13,7 @@ from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
 from pykvd.client.queues.layout import NANOSECONDS, Keys, Marker, priority_text
+from pykvd.client.recipes import waiting
 from pykvd.client.services import expiring, paging
 from pykvd.client.services.cancellation import bounded
 from pykvd.client.txn import Draft, get, nested, txn_result
@@ -141,9 +142,7 @@ class Queue:
 
     def commit(self, draft: Draft, deadline: float | None = None) -> Plan[TxnResult]:
         """Commit an ordinary Txn."""
-        timeout = bounded(self.engine, deadline)
-        response = yield from self.engine.call(methods.TXN, draft.request, timeout)
-        return txn_result(draft.request, response)
+        return waiting.commit(self.engine, draft, bounded(self.engine, deadline))
 
     def commit_move(
         self,

@@ -69,6 +69,7 @@ class Search:
         """The revision of the last survey."""
         self.idle_until = -math.inf
         """When an idle caller has to survey the queue again, by the client's clock."""
+        self.watcher: Watcher | None = None
         self._is_empty = True
         self.is_fresh = False
         """Whether nothing is known to have happened since the last survey."""
@@ -142,7 +143,14 @@ class Search:
         request = watch_request(base, prefix=True, start_revision=self._revision + 1, skip="delete")
         if self._is_woken():
             request.filters.append(cast("rpc.WatchCreateRequest.FilterType", QUEUE_WORK))
-        return Watcher(self._engine, request, None)
+        self.watcher = Watcher(self._engine, request, None)
+        return self.watcher
+
+    def stop_watching(self) -> None:
+        """Close the watch, so that members wake other workers instead of this caller."""
+        watcher, self.watcher = self.watcher, None
+        if watcher:
+            watcher.close()
 
     def _is_woken(self) -> bool:
         """Whether members send this queue's idle workers wake-ups, instead of all events."""
@@ -166,27 +174,17 @@ class Search:
         """Run `attempt` whenever a job seems free, until it has a result; raises QueueEmpty."""
         if not blocking:
             deadline = deadline or self._engine.deadline(None)
-        watchers: list[Watcher] = []
-        search = partial(self._first, attempt, watchers, deadline, blocking=blocking)
+        search = partial(self._first, attempt, deadline, blocking=blocking)
+        plan = through_outages(
+            self._engine, search, deadline, lambda: blocking and self._revision > 0
+        )
         try:
-            return (
-                yield from self._queue.explained(
-                    through_outages(
-                        self._engine, search, deadline, lambda: blocking and self._revision > 0
-                    )
-                )
-            )
+            return (yield from self._queue.explained(plan))
         finally:
-            for watcher in watchers:
-                watcher.close()
+            self.stop_watching()
 
     def _first(
-        self,
-        attempt: Callable[[], Plan[T | None]],
-        watchers: list[Watcher],
-        deadline: float | None,
-        *,
-        blocking: bool,
+        self, attempt: Callable[[], Plan[T | None]], deadline: float | None, *, blocking: bool
     ) -> Plan[T]:
         while True:
             if not self.expects_job or self.is_outdated(is_busy=True):
@@ -194,14 +192,14 @@ class Search:
             if not self.expects_job and self.is_fresh:
                 if not blocking:
                     raise errors.QueueEmpty("no item is free")
-                yield from self._sleep(watchers, deadline)
+                yield from self._sleep(deadline)
             if self.expects_job:
                 if (result := (yield from attempt())) is not None:
                     return result
                 if deadline is not None and self._engine.clock() >= deadline:
                     raise errors.QueueEmpty("no item in time: others were faster")
 
-    def _sleep(self, watchers: list[Watcher], deadline: float | None) -> Plan[None]:
+    def _sleep(self, deadline: float | None) -> Plan[None]:
         """Wait until a job seems free, or a survey is due; raises QueueEmpty at the deadline."""
         clock = self._engine.clock
         end = deadline or math.inf
@@ -209,12 +207,11 @@ class Search:
         # last survey comes shortly before the deadline.
         last = end - POLL_PAUSE if clock() < end - POLL_PAUSE else end
         while not self.expects_job and clock() < (until := min(self.idle_until, last)):
-            if not watchers:
-                watchers.append(self.watch())
+            watcher = self.watcher or self.watch()
             try:
-                self.note((yield from watchers[0].fill(until)))
+                self.note((yield from watcher.fill(until)))
             except errors.EtcdError as error:
-                watchers.pop().close()
+                self.stop_watching()
                 if not isinstance(error, errors.Compacted):
                     raise
                 return

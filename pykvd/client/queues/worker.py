@@ -146,7 +146,6 @@ class Worker(Generic[L]):
         """All other endings that are not stored yet."""
         self._worker = Registration(queue, session, self.slots)
         self._search = Search(queue, policy.spread, self._held_keys)
-        self._watcher: Watcher | None = None
         self._events: deque[Event] = deque()
         self._check_at = math.inf
         self._has_started = False
@@ -273,7 +272,7 @@ class Worker(Generic[L]):
             except BaseException as error:  # noqa: BLE001 - `work` raises it
                 self.interrupt(error)
             self._is_leaving = True
-            self._stop_listening()
+            self._search.stop_watching()
             begun = {run.marker.key for run in self.held if run.has_begun}
             self.held.clear()
             with contextlib.suppress(errors.EtcdError):
@@ -380,12 +379,8 @@ class Worker(Generic[L]):
         stored = yield from endings.store(self._queue, [ending for _, ending in self._endings])
         ended, self._endings = self._endings, []
         for (run, ending), outcome in zip(ended, stored, strict=True):
-            is_success = isinstance(ending, endings.Success)
-            if (
-                isinstance(outcome, Exception)
-                and isinstance(ending, endings.Success)
-                and ending.ttl
-            ):
+            has_result = isinstance(ending, endings.Success) and ending.ttl
+            if has_result and isinstance(outcome, Exception):
                 failure = ValueError(f"the result does not fit: {outcome}")
                 self._endings.append((run, self._failed(run, failure)))
                 continue
@@ -396,7 +391,7 @@ class Worker(Generic[L]):
             elif not (outcome or self._is_in_doubt):
                 text = "the job %s has lost its claim; another worker may have had it"
                 jobs_logger().warning(text, quoted(run.key))
-            if not is_success or run.marker.record.name:
+            if not isinstance(ending, endings.Success) or run.marker.record.name:
                 self._search.outdate()  # the job may be ready or delayed now
 
     def _take(self, count: int, start: Callable[[list[Run[L]]], None]) -> Plan[None]:
@@ -428,7 +423,7 @@ class Worker(Generic[L]):
             else:
                 runs.append(run)
         if len(self.held) == self.slots:
-            self._stop_listening()
+            self._search.stop_watching()
         if runs:
             start(runs)
 
@@ -447,22 +442,21 @@ class Worker(Generic[L]):
         """Wait for a handler's end, for news of the queue, or for the next timer."""
         until = self._check_at
         if not self._free_slots():
-            self._stop_listening()
+            self._search.stop_watching()
             if self._clock() < self._pause_until:
                 until = min(until, self._pause_until)
         elif self._search.expects_job or self._search.is_outdated(is_busy=False):
             return
         else:
             until = min(until, self._search.idle_until)
-            if self._watcher is None or self._watcher.closed:
-                self._watcher = self._search.watch()
-                yield Detach(self._listen(self._watcher), expendable=True)
+            if self._search.watcher is None or self._search.watcher.closed:
+                yield Detach(self._listen(self._search.watch()), expendable=True)
         with contextlib.suppress(TimeoutError):
             yield Await(self.wake, until)
 
     def _back_off(self, seconds: float) -> Plan[None]:
         """Sleep after a failure; less if the worker is stopped meanwhile."""
-        self._stop_listening()
+        self._search.stop_watching()
         until = self._clock() + seconds
         with contextlib.suppress(TimeoutError):
             while self._goes_on() or self._running:
@@ -475,11 +469,6 @@ class Worker(Generic[L]):
             while events := (yield from watcher.fill()):
                 self._events += events
                 self.wake.set()
-
-    def _stop_listening(self) -> None:
-        watcher, self._watcher = self._watcher, None
-        if watcher:
-            watcher.close()
 
 
 def _backoff(failures: int) -> float:
