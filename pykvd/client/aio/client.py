@@ -197,7 +197,7 @@ class AsyncClient:
             await self._runner.end(self._close_now)
 
     async def _close_now(self) -> None:
-        await self._runner.close(self._engine.watches.shut)
+        await self._runner.close(self._engine.shut_watches)
         await self._leases.close()
 
     @property

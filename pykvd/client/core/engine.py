@@ -24,6 +24,7 @@ from pykvd.client.core.steps import Detach, Open, Pause, Receive, mapped
 from pykvd.client.inputs import arguments
 from pykvd.client.runtime.forking import PerProcess
 from pykvd.client.runtime.log import logger
+from pykvd.client.runtime.nesting import depth
 from pykvd.client.runtime.threads import in_greenlet
 from pykvd.client.transport import CallError
 from pykvd.common import clocks
@@ -109,8 +110,8 @@ class Engine(PerProcess):
         super().__init__()
 
     def _begin(self) -> None:
-        #: One watch stream for real threads and one for greenlets, keyed by `in_greenlet()`.
-        self._watches: dict[bool, Watches] = {}
+        #: The watch streams, by whether greenlets use them, and by `nesting.depth`.
+        self._watches: dict[tuple[bool, int], Watches] = {}
         self._are_watches_shut = False
         self._logging_in: set[str | None] = set()
         """The `issuer` of each login that is under way."""
@@ -126,15 +127,15 @@ class Engine(PerProcess):
     def watches(self) -> Watches:
         """The watches of this process."""
         self._check_process()
-        side = in_greenlet()
-        return self._watches.get(side) or self._make_watches(side)
+        key = in_greenlet(), depth.get()
+        return self._watches.get(key) or self._make_watches(key)
 
-    def _make_watches(self, side: bool) -> Watches:
+    def _make_watches(self, key: tuple[bool, int]) -> Watches:
         # Imported late, because most commands of pykvctl need no watches. A `Client` has loaded the
         # module already.
         from pykvd.client.core.watch_multiplexer import Watches  # noqa: PLC0415
 
-        watches = self._watches.setdefault(side, Watches(self, self.signal))
+        watches = self._watches.setdefault(key, Watches(self, self.signal))
         if self._are_watches_shut:
             watches.shut()
         return watches
@@ -146,8 +147,9 @@ class Engine(PerProcess):
         """
         self._check_process()
         self._are_watches_shut = True
-        if watches := self._watches.get(in_greenlet()):
-            watches.shut()
+        for (is_green, _), watches in self._watches.copy().items():
+            if is_green == in_greenlet():
+                watches.shut()
 
     def deadline(self, timeout: Duration | None) -> float:
         """The deadline of a call with this timeout; None means the client's timeout."""

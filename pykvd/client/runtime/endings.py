@@ -8,7 +8,7 @@ goes through its runner, which defers the work of such a *reentrant* call to a t
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar, TypeVarTuple
 
 from pykvd.client.runtime.threads import in_hub
 
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from pykvd.client.runtime.finalizers import Finalizers
 
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 #: Modules that call a program's functions and overridden methods, and hold no lock meanwhile. A
 #: call back into pykvd from there is safe, and does not count as reentrant.
@@ -32,9 +33,9 @@ _INTERFACES: Final = frozenset(
 _LOCKING: Final = frozenset({"Event.wait", "Handler.handle"})
 
 
-def call_back(function: Callable[[T], object], argument: T) -> None:
+def call_back(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
     """Call a program's callback, from which `is_reentrant` allows calls back into pykvd."""
-    function(argument)
+    return function(*arguments)
 
 
 def is_reentrant() -> bool:

@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 from pykvd.client.core.steps import Await, Pause, Receive, Send
 from pykvd.client.errors import ClientClosed, EtcdError
 from pykvd.client.locks.acquisitions import BaseAcquisition, R
+from pykvd.client.runtime.endings import is_reentrant
+from pykvd.client.runtime.nesting import deeper
 from pykvd.client.runtime.threads import Job
 from pykvd.client.services.cancellation import GRACE
 from pykvd.client.sync.runner import POLL
@@ -92,6 +94,13 @@ class Acquisition(BaseAcquisition[R]):
 
     def run(self, plan: Plan[T]) -> T:
         """Run the I/O steps of `plan`; on Ctrl-C, give up what was acquired."""
+        # The runner raises the depth only during I/O. But between two steps, too, an interrupted
+        # call may be the reader of the watch stream, which a wait for a lock needs.
+        if not self.has_won and is_reentrant():
+            return deeper(self._run, plan)
+        return self._run(plan)
+
+    def _run(self, plan: Plan[T]) -> T:
         if not self.ends_with_lease:
             return self._run_in_thread(plan, None)
         try:

@@ -202,7 +202,7 @@ class Client:
             self._runner.end(self._close_now)
 
     def _close_now(self) -> None:
-        self._runner.close(self._engine.watches.shut)
+        self._runner.close(self._engine.shut_watches)
         self._leases.close()
 
     @property

@@ -5,6 +5,8 @@ from __future__ import annotations
 import inspect
 from typing import TYPE_CHECKING, Final
 
+from pykvd.client.runtime.endings import call_back
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -25,6 +27,6 @@ def check(field: str, function: object) -> None:
 def call(function: Callable[[], object]) -> None:
     """Call `function`."""
     # A plain function, such as a lambda, can return a coroutine too.
-    if inspect.iscoroutine(result := function()):
+    if inspect.iscoroutine(result := call_back(function)):
         result.close()
         raise TypeError(_NEVER_RUNS)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections import deque
-from contextvars import ContextVar
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar, cast
@@ -25,6 +24,7 @@ from pykvd.client.errors import ClientClosed, EtcdError
 from pykvd.client.runtime.endings import is_reentrant
 from pykvd.client.runtime.finalizers import Finalizers
 from pykvd.client.runtime.forking import OwningProcess, PerProcess
+from pykvd.client.runtime.nesting import deeper, depth
 from pykvd.client.runtime.threads import Job, in_greenlet
 from pykvd.client.runtime.timer import Timer
 from pykvd.client.services.cancellation import CLOSE_TIMEOUT
@@ -47,12 +47,13 @@ HELPERS: Final = 4
 POLL: Final = 0.005
 """Seconds between polls for unfinished plans; an interrupt could leave a `Condition` locked."""
 
-_interrupted_calls: ContextVar[int] = ContextVar("pykvd_interrupted_calls", default=0)
-"""The number of unary calls in progress further up this stack; above 0 in a signal handler.
 
-An interrupted call may hold its connection's lock or be reading its socket, so the calls at each
-depth use their own transports.
-"""
+def _await(step: Await) -> None:
+    signal = cast("threading.Event", step.signal)
+    end = inf if step.deadline is None else step.deadline
+    while not signal.wait(min(left := max(0.0, end - clocks.monotonic()), LONGEST_WAIT_S)):
+        if left <= LONGEST_WAIT_S:
+            raise TimeoutError
 
 
 class Runner(PerProcess):
@@ -78,7 +79,7 @@ class Runner(PerProcess):
 
     def _begin(self) -> None:
         self._transports: dict[tuple[str, bool, int], Transport] = {}
-        """The transports, by endpoint, whether greenlets use them, and `_interrupted_calls`."""
+        """The transports, by endpoint, whether greenlets use them, and `nesting.depth`."""
         self._lock = threading.RLock()
         self._ended = threading.Event()
         """Set when the transports are closed."""
@@ -233,27 +234,17 @@ class Runner(PerProcess):
 
     def _do(self, step: Step) -> object:
         if isinstance(step, Send):
-            depth = _interrupted_calls.get()
-            transport = self._transport(step.endpoint, depth)
-            try:
-                _interrupted_calls.set(depth + 1)
-                return transport.unary(step.path, step.request, step.deadline, step.metadata)
-            finally:
-                _interrupted_calls.set(depth)
+            transport = self._transport(step.endpoint)
+            return deeper(transport.unary, step.path, step.request, step.deadline, step.metadata)
         if isinstance(step, Receive):
-            return cast("Stream", step.stream).receive(step.deadline)
+            return deeper(cast("Stream", step.stream).receive, step.deadline)
         if isinstance(step, Open):
-            transport = self._transport(step.endpoint, _interrupted_calls.get())
+            transport = self._transport(step.endpoint)
             if step.reconnect:
-                reconnect(transport)
-            return transport.stream(step.path, step.deadline, step.metadata)
+                deeper(reconnect, transport)
+            return deeper(transport.stream, step.path, step.deadline, step.metadata)
         if isinstance(step, Await):
-            signal = cast("threading.Event", step.signal)
-            end = inf if step.deadline is None else step.deadline
-            while not signal.wait(min(left := max(0.0, end - clocks.monotonic()), LONGEST_WAIT_S)):
-                if left <= LONGEST_WAIT_S:
-                    raise TimeoutError
-            return None
+            return deeper(_await, step)
         if isinstance(step, Finish):
             if step.deadline is None:
                 return self._drive(step.plan)
@@ -309,8 +300,8 @@ class Runner(PerProcess):
             return ClientClosed()
         return failure
 
-    def _transport(self, endpoint: str, depth: int) -> Transport:
-        key = endpoint, in_greenlet(), depth
+    def _transport(self, endpoint: str) -> Transport:
+        key = endpoint, in_greenlet(), depth.get()
         transport = self._transports.get(key)
         if transport is None:
             with self._lock:

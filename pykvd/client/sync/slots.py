@@ -10,6 +10,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client.errors import ClientClosed
+from pykvd.client.runtime.endings import call_back
 from pykvd.client.runtime.forking import OwningProcess
 from pykvd.client.runtime.threads import Job
 
@@ -150,7 +151,7 @@ class _Slots:
             return True
         try:
             self._in_handler.add(run)
-            returned = self._handler(run)
+            returned = call_back(self._handler, run)
         except BaseException as error:
             is_interrupt = not isinstance(error, Exception)
             if self._owner.inherited or (is_interrupt and not self._has_threads):

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pykvd.client.core.steps import Overdue, SoftDeadline, StillArriving
+from pykvd.client.runtime.nesting import deeper
 from pykvd.client.runtime.threads import Job, may_dial_in_background
 from pykvd.client.transport import CallError
 from pykvd.client.wire.limits import (
@@ -228,7 +229,11 @@ class BlockingTransport:
 
 
 class BlockingStream:
-    """A gRPC stream on a connection that threads share; see `pykvd.client.transport.Stream`."""
+    """A gRPC stream on a connection that threads share; see `pykvd.client.transport.Stream`.
+
+    Plans call `send`, `interrupt` and `close` without the runner, so these raise the depth
+    themselves while they hold the connection's lock (see `runtime.nesting`).
+    """
 
     def __init__(self, connection: Connection, call: Call) -> None:
         self._connection = connection
@@ -242,7 +247,7 @@ class BlockingStream:
     def send(self, message: bytes, *, last: bool = False) -> None:
         """Queue a message."""
         self._has_begun = True
-        self._connection.send(self._call, message, last=last)
+        deeper(lambda: self._connection.send(self._call, message, last=last))
 
     def receive(self, deadline: float | None = None) -> bytes | None:
         """The next message, None at the end; raises CallError or TimeoutError."""
@@ -270,14 +275,14 @@ class BlockingStream:
     def interrupt(self) -> None:
         """End the `receive` that waits, or the next one, with TimeoutError."""
         self._interrupted = True
-        self._connection.nudge(self._call)
+        deeper(self._connection.nudge, self._call)
 
     def _ready(self, call: Call) -> bool:
         return bool(call.messages) or self._interrupted
 
     def close(self) -> None:
         """Cancel the call and wake its reader."""
-        self._connection.cancel(self._call)
+        deeper(self._connection.cancel, self._call)
 
 
 def dial(endpoint: Endpoint, tls: TLS | None, times: Times, deadline: float) -> Connection:

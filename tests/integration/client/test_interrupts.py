@@ -9,13 +9,18 @@ import signal
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 
 import pytest
 
 from pykvd.client import AsyncClient, Client, txn
+from pykvd.client.locks.line import Line
 from pykvd.client.wire.blocking import BlockingTransport
 from tests.harness import PYKVD, eventually, wait_until
 from tests.harness.freezing import frozen
+
+#: The files whose code holds a lock that all calls need, or reads for all of them.
+SHARING = "shared.py", "watch_multiplexer.py", "watching.py"
 
 
 class TimeLimitError(Exception):
@@ -209,7 +214,7 @@ def test_a_signal_handler_takes_a_lock_and_writes_at_any_line_of_its_threads_own
     handled = []
 
     def handler():
-        with client.lock(f"{name}-inner", ttl=600, timeout=20) as lock:
+        with client.lock(f"{name}-inner-{len(handled)}", ttl=600, timeout=20) as lock:
             assert client.txn().when(lock.held()).then(txn.put(f"{name}-n", "")).commit().succeeded
         handled.append(True)
 
@@ -231,6 +236,89 @@ def test_a_signal_handler_takes_a_lock_and_writes_at_any_line_of_its_threads_own
         sys.settrace(before)
     assert len(handled) > 200
     wait_until(lambda: client.count(name, prefix=True) == 1, "all releases")
+
+
+@pytest.mark.parametrize("caller", ["work", "schedule"])
+def test_a_lock_in_a_job_is_taken_and_released_in_the_jobs_thread(
+    client, name, caller, monkeypatch
+):
+    threads, unary, stop = [], BlockingTransport.unary, threading.Event()
+
+    def noting(transport, path, request, *arguments):
+        if path.endswith("/LeaseRevoke") or b"-lock/" in request:
+            threads.append(threading.get_ident())
+        return unary(transport, path, request, *arguments)
+
+    def job(*_):
+        with monkeypatch.context() as patch:
+            patch.setattr(BlockingTransport, "unary", noting)
+            block(client.lock(f"{name}-lock", ttl=600))()
+        threads.append(threading.get_ident())
+        stop.set()
+
+    if caller == "work":
+        client.queue(name).put("")
+        client.queue(name).work(job, stop=stop)
+    else:
+        client.schedule(name, timedelta(days=1), job, stop=stop)
+    assert threads == threads[-1:] * 3
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("call", ["get", "watch"])
+def test_a_signal_handler_waits_for_a_lock_at_any_line_of_another_call(
+    server, client, name, call, monkeypatch
+):
+    seen, behind, holders = set(), Line.behind, []
+
+    def releasing_first(*arguments):
+        # The waiter has seen the holder's key, and learns of this only through its watch.
+        holders.pop().revoke()
+        return behind(*arguments)
+
+    def handler():
+        holders.append(lease := other.lease(600))
+        other.put(f"{name}/{len(seen)}/{lease.id:x}", "", lease=lease)
+        with client.lock(f"{name}/{len(seen)}", ttl=600, timeout=20):
+            assert not holders
+
+    def trace(frame, event, _):
+        if not frame.f_code.co_filename.endswith(SHARING):
+            return None
+        if event == "line" and (place := (frame.f_code, frame.f_lineno)) not in seen:
+            seen.add(place)
+            handler()
+        return trace
+
+    monkeypatch.setattr(Line, "behind", releasing_first)
+    before = sys.gettrace()
+    # With a watch open, the client's stream shares the connection of its calls.
+    with Client(server.endpoint) as other, client.watch(f"{name}-key") as events:
+        other.put(f"{name}-key", "")
+        sys.settrace(trace)
+        try:
+            assert client.get(f"{name}-key") if call == "get" else next(events)
+        finally:
+            sys.settrace(before)
+    assert len(seen) > 40
+    wait_until(lambda: not client.count(f"{name}/", prefix=True), "all releases")
+
+
+def test_a_signal_handler_writes_while_its_thread_waits_for_an_event(client, name):
+    main = threading.main_thread().ident
+
+    def interrupt():
+        reading = lambda: sys._current_frames()[main].f_code.co_name == "_read_once"  # noqa: E731
+        wait_until(reading, "the wait")
+        signal.pthread_kill(main, signal.SIGUSR1)
+
+    before = signal.signal(signal.SIGUSR1, lambda *_: client.put(name, "by the handler"))
+    try:
+        with client.watch(name) as events, ThreadPoolExecutor(1) as pool:
+            pool.submit(interrupt)
+            assert next(events).kv.value == b"by the handler"
+    finally:
+        signal.signal(signal.SIGUSR1, before)
 
 
 def test_an_alarms_timeout_error_reaches_the_caller_of_a_lock_at_a_frozen_server(

@@ -1,0 +1,29 @@
+"""Keeps the calls of a signal handler apart from the call that the handler has interrupted.
+
+Until the handler returns, the interrupted call may hold a connection's lock, or be the one that
+reads the socket or the watch stream for all. So each *depth* has its own connections and streams.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Final, TypeVar, TypeVarTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+depth: Final = ContextVar("pykvd_depth", default=0)
+"""How many interrupted calls lie further up the stack. A thread that works for a call copies it."""
+
+
+def deeper(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
+    """Call `function`; any call of the client that begins meanwhile has the next depth."""
+    before = depth.get()
+    try:
+        depth.set(before + 1)
+        return function(*arguments)
+    finally:
+        depth.set(before)
