@@ -24,7 +24,10 @@ Ts = TypeVarTuple("Ts")
 #: Modules that call a program's functions and overridden methods, and hold no lock meanwhile. A
 #: call back into pykvd from there is safe, and does not count as reentrant.
 _INTERFACES: Final = frozenset(
-    [f"pykvd.client.sync.{name}" for name in ("client", "leading", "live", "recipes", "stm")]
+    [
+        f"pykvd.client.sync.{name}"
+        for name in ("client", "leading", "live", "queues", "recipes", "stm")
+    ]
     + ["pykvd.client.runtime.statements", "pykvd.daemon.opening", "pykvd.daemon.database"]
 )
 #: Functions of `threading` and `logging` that hold a lock which closing a watch or the like may
