@@ -192,6 +192,7 @@ conformance: $(VENV)/.dev
 bench: $(VENV)/.dev $(findstring build/compiled,$(SERVERS))
 	$(BIN)/python -m benchmarks embedded
 	$(BIN)/python -m benchmarks workers
+	$(BIN)/python -m benchmarks jobs
 	$(BIN)/python -m benchmarks everyday $(FLAGS)
 	$(BIN)/python -m benchmarks bandwidth $(FLAGS)
 	for each in steady load bulk scale queues lists past many-keys restored outages command-line commands neighbours idle slow-links; do \

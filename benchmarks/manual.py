@@ -46,6 +46,7 @@ PARTS = {
     "neighbours": Part("neighbours --only 'lists|delete'", "--only lists", "worst (Put|Get)"),
     "embedded": Part("embedded"),
     "workers": Part("workers", "--jobs 3000 --only no-op.*"),
+    "jobs": Part("jobs", "--size 1 --only schedules"),
     "slow-links": Part("slow-links --only leader --seconds 2", "--seconds 0.5", "mean latency, "),
     "bulk": Part("bulk --keys 50000", "--keys 1000"),
     "history": Part("history", "--revisions 500"),

@@ -30,3 +30,16 @@ def test_the_workers_benchmark_has_a_rate_for_both_clients_and_for_dramatiq():
     )
     assert "| threads | asyncio | Dramatiq |" in result.stdout, result.output
     assert re.search(r"no-op jobs( \| [1-9][\d,]*){3} \|", result.stdout), result.output
+
+
+@pytest.mark.long
+def test_the_jobs_benchmark_has_a_small_and_a_large_row_for_each_caller():
+    result = CliRunner().invoke(
+        main,
+        "jobs --rounds=1 --size=1 --only=workers",
+        env={"PYTHONDONTWRITEBYTECODE": None},
+        catch_exceptions=False,
+    )
+    assert "| threads | asyncio | pykvctl | console |" in result.stdout, result.output
+    for size in (1, 100):
+        assert re.search(rf"show {size} busy workers( \| [\d,.]+){{4}} \|", result.stdout)
