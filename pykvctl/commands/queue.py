@@ -72,14 +72,15 @@ def list_(session: Session, args: list[str], namespace: str) -> None:
 @queue.command(
     "show",
     usage="show [options] <name>",
-    short_help="Shows a queue's workers, their jobs, and the first waiting jobs",
+    short_help="Shows a queue's workers, their jobs, and the first waiting and delayed jobs",
     help="A worker's line has its host, process ID and slots. A job's line has its key, its name,\n"
-    "the attempts that it has used, and its value. On a terminal long values are truncated.",
+    "the attempts that it has used, and its value; a delayed job's also has the rest of its\n"
+    "delay. On a terminal long values are truncated.",
 )
 @_namespace
-@flag("--limit", type=INT, default=10, help="Maximum number of waiting jobs")
+@flag("--limit", type=INT, default=10, help="Maximum number of waiting jobs, and of delayed ones")
 def show(session: Session, args: list[str], namespace: str, limit: int) -> None:
-    """Print a queue's summary, its workers with their jobs, and the first waiting jobs."""
+    """Print a queue's summary, its workers' jobs, and the first waiting and delayed jobs."""
     _check_limit(limit)
     named = _open(session, args, namespace)
     details = named.run(inspection.describe(named.queue, limit))
@@ -92,9 +93,11 @@ def show(session: Session, args: list[str], namespace: str, limit: int) -> None:
 
 
 def _summary_cells(summary: Summary) -> list[str]:
-    age = summary.oldest_ready_s
-    oldest = "-" if age is None else format_duration(round(age) * SECOND)
-    return [*map(str, summary.counts), oldest, str(summary.workers)]
+    return [*map(str, summary.counts), _duration(summary.oldest_ready_s), str(summary.workers)]
+
+
+def _duration(seconds: float | None) -> str:
+    return "-" if seconds is None else format_duration(round(seconds) * SECOND)
 
 
 def _summary_json(summary: Summary) -> dict[str, object]:
@@ -121,6 +124,9 @@ def _details_lines(session: Session, named: NamedQueue, details: Details) -> Ite
     if details.waiting:
         yield f"\nwaiting: the first {len(details.waiting)} of {details.summary.counts.waiting}"
         yield from map(job_line, details.waiting)
+    if details.delayed:
+        yield f"\ndelayed: the first {len(details.delayed)} of {details.summary.counts.delayed}"
+        yield from (f"{job_line(job)}\t{_duration(job.due_in_s)}" for job in details.delayed)
 
 
 def _details_json(named: NamedQueue, details: Details) -> dict[str, object]:
@@ -133,8 +139,13 @@ def _details_json(named: NamedQueue, details: Details) -> dict[str, object]:
         }
 
     workers = [{**vars(each), "jobs": [*map(job_json, each.jobs)]} for each in details.workers]
-    first = [*map(job_json, details.waiting)]
-    return {**_summary_json(details.summary), "workers": workers, "first_waiting": first}
+    return _summary_json(details.summary) | {
+        "workers": workers,
+        "first_waiting": [*map(job_json, details.waiting)],
+        "first_delayed": [
+            job_json(job) | {"due_in_seconds": job.due_in_s} for job in details.delayed
+        ],
+    }
 
 
 @queue.command(

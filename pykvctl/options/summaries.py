@@ -71,7 +71,7 @@ SUMMARIES = {
     "queue list": "Lists the queues with their counts and workers",
     "queue put": "Adds a job to a queue",
     "queue retry": "Requeues dead letters",
-    "queue show": "Shows a queue's workers, their jobs, and the first waiting jobs",
+    "queue show": "Shows a queue's workers, their jobs, and the first waiting and delayed jobs",
     "queue status": "Counts the waiting, claimed, delayed and failed jobs of a queue",
     "quota delete": "Removes the quota of a prefix",
     "quota list": "Lists the quotas and their usage",

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64decode, b64encode
+from contextlib import suppress
 from dataclasses import asdict
 from datetime import datetime
 from functools import partial
@@ -17,10 +18,11 @@ from pykvd.api.console.address import QUEUES
 from pykvd.api.gateway import codec
 from pykvd.api.gateway.errors import error_response
 from pykvd.api.http.as_caller import run_as_caller
-from pykvd.client.errors import EtcdError
+from pykvd.client.errors import EtcdError, PermissionDenied
+from pykvd.client.inputs import arguments
 from pykvd.client.queues import adoption, dead_letters, inspection, removal
 from pykvd.client.queues.queue import Queue
-from pykvd.client.schedules.status import list_schedules, schedule_status
+from pykvd.client.schedules.status import describe_schedules, find_schedules
 from pykvd.common.status import Code
 from pykvd.net.http import Response
 from pykvd.net.http.message import JSON, method_not_allowed, not_found
@@ -31,12 +33,13 @@ if TYPE_CHECKING:
     from pykvd.api.http.as_caller import Handlers
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
+    from pykvd.client.recipes.discovery import Found
     from pykvd.client.values import DeadLetter
     from pykvd.net.http import Exchange
 
     Fields = dict[str, Any]
 
-#: How many waiting jobs, and how many dead letters, the page shows of a queue.
+#: How many of a queue's waiting jobs, delayed jobs and dead letters the page shows, of each.
 SHOWN: Final = 20
 #: How much of a payload the page gets.
 PAYLOAD_BYTES: Final = 2000
@@ -61,53 +64,49 @@ async def answer(handlers: Handlers, exchange: Exchange) -> Response:
 
 
 def _arguments(body: bytes) -> Fields:
-    """Decode a request, whose fields are bytes, or a list of them in `names`.
-
-    Raises TypeError or ValueError.
-    """
+    """Decode a request; raises TypeError or ValueError."""
     fields = next(codec.load(body), None)
     if not isinstance(fields, dict):
         raise TypeError("the request is no JSON object")
+    return {name: _argument(name, value) for name, value in fields.items()}
+
+
+def _argument(name: str, value: Any) -> bytes | list[bytes] | int:
     decode = partial(b64decode, validate=True)
-    return {
-        name: list(map(decode, value)) if name == "names" else decode(value)
-        for name, value in fields.items()
-    }
+    if name == "since":  # a revision, as text, because JavaScript would round a number
+        return arguments.integer(name, int(str(value)), 0, 2**63 - 2)
+    return list(map(decode, value)) if name == "names" else decode(value)
 
 
 def _encode(value: bytes | datetime) -> str | float:
     return value.timestamp() * 1000 if isinstance(value, datetime) else b64encode(value).decode()
 
 
-def _search_queues(engine: Engine, prefix: bytes) -> Plan[list[Fields]]:
-    return [_summary(engine, each) for each in (yield from inspection.list_queues(engine, prefix))]
+def _search(
+    find: Callable[[Engine, bytes, int], Plan[Found]], engine: Engine, prefix: bytes, since: int = 0
+) -> Plan[Fields]:
+    """Find names. The page passes each `revision` as the next `since`, and so gets only changes."""
+    found = yield from find(engine, prefix, since)
+    return {"names": sorted(found.names), "revision": str(found.revision)}
 
 
 def _queues(engine: Engine, names: list[bytes]) -> Plan[list[Fields]]:
+    """Summarize those of the queues that still have keys, and that the user may read."""
     found = []
     for name in names:
-        summary = yield from inspection.summarize(Queue(engine, name))
-        found.append(_summary(engine, summary))
+        with suppress(PermissionDenied):
+            summary = yield from inspection.summarize(Queue(engine, name))
+            if summary.exists:
+                found.append(_summary(engine, summary))
     return found
-
-
-def _search_schedules(engine: Engine, prefix: bytes) -> Plan[list[Fields]]:
-    return [asdict(each) for each in (yield from list_schedules(engine, prefix))]
 
 
 def _schedules(engine: Engine, names: list[bytes]) -> Plan[list[Fields]]:
-    found = []
-    for name in names:
-        # `schedule_status` removes one final slash from a name. Append one, so that a name which
-        # itself ends with a slash is not shortened.
-        status = yield from schedule_status(engine, name + b"/")
-        if status:
-            found.append(asdict(status))
-    return found
+    return [asdict(each) for each in (yield from describe_schedules(engine, names))]
 
 
 def _show(engine: Engine, name: bytes) -> Plan[Fields]:
-    """Describe a queue with its workers, and its first waiting jobs and dead letters."""
+    """Describe a queue with its workers, and its first jobs and dead letters."""
     queue = Queue(engine, name)
     details = yield from inspection.describe(queue, SHOWN)
     letters = yield from dead_letters.read(queue, SHOWN)
@@ -117,6 +116,7 @@ def _show(engine: Engine, name: bytes) -> Plan[Fields]:
             asdict(each) | {"jobs": list(map(_job, each.jobs))} for each in details.workers
         ],
         "waiting": list(map(_job, details.waiting)),
+        "delayed": list(map(_job, details.delayed)),
         "failed": list(map(_letter, letters)),
     }
 
@@ -141,7 +141,7 @@ def _payload(job: inspection.JobInfo | DeadLetter) -> Fields:
 
 
 def _job(job: inspection.JobInfo) -> Fields:
-    return _payload(job) | {"attempts": job.attempts}
+    return _payload(job) | {"attempts": job.attempts, "due_in_s": job.due_in_s}
 
 
 def _letter(letter: DeadLetter) -> Fields:
@@ -150,9 +150,9 @@ def _letter(letter: DeadLetter) -> Fields:
 
 
 _METHODS: Final[dict[str, Callable[..., Plan[Any]]]] = {
-    "search-queues": _search_queues,
+    "search-queues": partial(_search, inspection.find_queues),
     "queues": _queues,
-    "search-schedules": _search_schedules,
+    "search-schedules": partial(_search, find_schedules),
     "schedules": _schedules,
     "show": _show,
     "retry": _retry,

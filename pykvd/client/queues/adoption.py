@@ -12,11 +12,13 @@ Those releases keep these keys for the *item* `NAME/ITEM`, whose value is the pa
 | `__failed/NAME/ITEM/REVISION`           | the payload of a dead letter                         |
 | `__failed/NAME\0errors/ITEM/REVISION`   | JSON about that dead letter's error                  |
 
-A client with a namespace put these *helper keys* under the namespace. So they may begin at any
-place of the whole name.
+A client with a namespace wrote these *helper keys* inside it. So for the queue `app/mail`, a claim
+may begin with `__claims/app/mail/` or with `app/__claims/mail/`, and each such split is searched.
+A *full key* includes the namespace of the present client.
 
 An item is *adopted* by the Txn that takes it: that deletes the item, if no old worker has it, and
-writes a running job. So old and new workers never both run it. All else stays where it is.
+writes a running job. So old and new workers never both run it. Items that are claimed or delayed,
+and old dead letters, stay where they are.
 """
 
 from __future__ import annotations
@@ -25,9 +27,11 @@ import contextlib
 import hashlib
 import math
 import re
-from collections import deque
+from bisect import bisect_right
+from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from functools import lru_cache
+from itertools import accumulate, product
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.client import errors
@@ -61,16 +65,17 @@ if TYPE_CHECKING:
     Write = Callable[[rpc.TxnRequest], Plan[rpc.TxnResponse]]
 
 NAMESPACES_MAX: Final = 9
-"""In how many namespaces helper keys are looked for, beside the client's; the shortest first."""
+"""The most namespaces, besides the client's, that are searched for helper keys; shortest first."""
 PERMISSIONS_S: Final = 60.0
 """Seconds until the user's permissions are looked up again."""
 SHORT_SCAN: Final = 200
-"""A scan of up to so many keys is repeated whenever a worker surveys the queue."""
+"""A scan that reads at most this many keys is repeated whenever a worker surveys the queue."""
 SCAN_REST: Final = 20
 """The pause after a longer scan, as a multiple of its duration."""
 AT_ONCE: Final = 16
 """The most items that one Txn adopts."""
 BYTES_AT_ONCE: Final = 512 << 10
+"""The most bytes of payloads that one Txn adopts, unless a single item has more."""
 _ERRORS: Final = b"\0errors/"
 _COUNTERS: Final = b"attempts/", b"returns/", b"repeats/"
 # Matches the ITEM that a queue of 0.8.0 to 0.15.0 makes, without or with a priority. An item that
@@ -91,7 +96,7 @@ class Item(NamedTuple):
 
 
 class Scan(NamedTuple):
-    """What lies under `NAME/`. The pairs have no values."""
+    """The keys under `NAME/`, without their values."""
 
     items: list[Item]
     """The keys that the queue adopts, in the order in which workers get them."""
@@ -101,18 +106,25 @@ class Scan(NamedTuple):
     """The number of keys that were read."""
 
 
+NO_ITEMS: Final = Scan([], None, 0)
+
+
 @dataclass
 class _Known:
     """What a client remembers of a queue's items."""
 
     namespaces: dict[bool, tuple[list[bytes] | None, float]] = field(default_factory=dict)
-    """For readers and for writers: the result of `_namespaces`, and until when it is used."""
-    waiting: deque[KeyValue] = field(default_factory=deque)
-    """The items that the last scan found waiting, and that nobody here has tried since."""
+    """The cached results of `_namespaces` by its argument `writes`, each with its expiry time."""
+    used_namespaces: set[bytes] = field(default_factory=set)
+    """The namespaces where helper keys have been seen. Only there are they read for each item."""
+    waiting: deque[bytes] = field(default_factory=deque)
+    """The keys of the items that the last scan found waiting, until this client tries them."""
     scan_at: float = -math.inf
+    """The earliest time of the next scan."""
     is_backlog: bool = False
-    """Whether the last scan was long only because so many items were waiting."""
+    """Whether most keys of the last scan were waiting items; then the next scan needs no pause."""
     at_once: int = AT_ONCE
+    """How many items one Txn adopts; halved when the server refuses a Txn as too large."""
     has_warned: bool = False
 
 
@@ -132,18 +144,23 @@ def _prefix(queue: Queue) -> bytes:
     return queue.name + b"/"
 
 
+def _item_of(queue: Queue, key: bytes) -> bytes:
+    """The ITEM in `NAME/ITEM`."""
+    return key[len(queue.name) + 1 :]
+
+
 def _whole(queue: Queue) -> bytes:
-    """`NAME/` with the client's namespace."""
+    """`NAME/` as a full key."""
     return prefix_of(queue.engine) + _prefix(queue)
 
 
 def _helpers(queue: Queue, namespace: bytes, kind: bytes) -> bytes:
-    """The whole prefix of the helper keys of one kind, as a client in `namespace` wrote them."""
+    """The full prefix of the helper keys of one kind, as a client in `namespace` wrote them."""
     return namespace + kind + _whole(queue)[len(namespace) :]
 
 
 def _within(queue: Queue, namespaces: list[bytes], kind: bytes) -> list[bytes]:
-    """Those prefixes of helper keys that lie in the client's namespace, as the client sees them."""
+    """The prefixes of one kind of helper keys in the client's namespace, relative to it."""
     own = prefix_of(queue.engine)
     return [_helpers(queue, each, kind)[len(own) :] for each in namespaces if each.startswith(own)]
 
@@ -154,7 +171,7 @@ def _is_own(item: bytes) -> bool:
 
 
 def _is_adoptable(queue: Queue, pair: KeyValue) -> bool:
-    item = pair.key[len(_prefix(queue)) :]
+    item = _item_of(queue, pair.key)
     if _MADE_ITEM.fullmatch(item):
         return True
     return queue.inbox and _is_own(item) and not is_no_item(pair.key, pair.lease, pair.value)
@@ -168,7 +185,7 @@ def _is_foreign(pair: KeyValue, item: bytes) -> bool:
 
 def is_old_key(queue: Queue, key: bytes) -> bool:
     """Whether a key may be that of an item of this queue."""
-    return key.startswith(_prefix(queue)) and _is_own(key[len(_prefix(queue)) :])
+    return key.startswith(_prefix(queue)) and _is_own(_item_of(queue, key))
 
 
 def queue_name(key: bytes) -> bytes | None:
@@ -206,9 +223,10 @@ def _made_id(item: bytes) -> bytes | None:
 
 
 def _id_beginning(priority: int, item: bytes) -> bytes:
-    """For any other ITEM: all of its jobs' IDs but the last 15 digits, which are its revision.
+    """The start of the job's ID for an ITEM that a program has named; its revision follows.
 
-    In place of a time it has a hash, whose first digit 0 sorts it before all new jobs.
+    In place of a time the ID has a hash of the ITEM. That begins with 0, so the job sorts before
+    all new jobs of its priority.
     """
     digest = int.from_bytes(hashlib.sha256(item).digest()) % 10**18
     return layout.priority_text(priority) + b"%019d" % digest
@@ -217,7 +235,7 @@ def _id_beginning(priority: int, item: bytes) -> bytes:
 def id_of(queue: Queue, key: bytes) -> Plan[bytes | None]:
     """The ID of the latest job that the item `key` has become; None if there is no trace of one."""
     keys = queue.keys
-    item = key[len(_prefix(queue)) :]
+    item = _item_of(queue, key)
     if job_id := _made_id(item):
         beginnings = {job_id}
     else:
@@ -263,7 +281,7 @@ def _namespaces(
 def _permissions(
     engine: Engine, deadline: float | None, *, writes: bool
 ) -> Plan[Callable[[bytes], bool]]:
-    """Return a test that is False for the whole keys that the user's roles certainly forbid.
+    """Return a test that is False for the full keys that the user's roles certainly forbid.
 
     Simply trying a key would leave a denial in the server's audit log.
     """
@@ -290,18 +308,25 @@ def _permissions(
     return is_allowed
 
 
-def _scan_helpers(
-    queue: Queue, namespaces: list[bytes], namespace: bytes, kind: bytes, revision: int
-) -> Plan[list[tuple[bytes, KeyValue]]]:
-    """Read helper keys, each with what follows its prefix. A denial drops their namespace."""
-    prefix = _helpers(queue, namespace, kind)
-    try:
-        found = yield from Queue(outside_namespace(queue.engine), b"").scan(prefix, revision)
-    except errors.PermissionDenied:
-        if kind == CLAIMS and namespace in namespaces:
-            namespaces.remove(namespace)
-        return []
-    return [(each.key[len(prefix) :], each) for each in found]
+def _hiding_keys(
+    queue: Queue, namespaces: list[bytes], revision: int
+) -> Plan[dict[bytes, list[KeyValue]]]:
+    """Read all claims and delays, by ITEM.
+
+    A namespace whose claims the user may not read is removed from `namespaces`.
+    """
+    outside = Queue(outside_namespace(queue.engine), b"")
+    hiding = defaultdict(list)
+    for namespace, kind in product(namespaces.copy(), (CLAIMS, DELAYS)):
+        prefix = _helpers(queue, namespace, kind)
+        try:
+            for pair in (yield from outside.scan(prefix, revision)):
+                hiding[pair.key[len(prefix) :]].append(pair)
+                _known_of(queue).used_namespaces.add(namespace)
+        except errors.PermissionDenied:
+            if kind == CLAIMS and namespace in namespaces:
+                namespaces.remove(namespace)
+    return hiding
 
 
 def _state(pair: KeyValue, hiding: list[KeyValue]) -> str:
@@ -326,7 +351,8 @@ def _scan_items(queue: Queue, revision: int) -> Plan[tuple[list[KeyValue], bytes
         (page,) = yield from queue.read(read)
         size += len(page)
         for pair in page:
-            # Only its value tells a double barrier's `ready` from an item, so that is read later.
+            # A double barrier's key `ready` differs from an item only by its empty value. Assume
+            # a value here; the test is repeated when the item is read.
             if _is_adoptable(queue, pair._replace(value=b"unread")):
                 pairs.append(pair)
             elif not foreign and _is_foreign(pair, pair.key[len(prefix) :]):
@@ -337,7 +363,8 @@ def _scan_items(queue: Queue, revision: int) -> Plan[tuple[list[KeyValue], bytes
         if place := queue_place(page[-1].key[len(prefix) :]):
             request.key = prefix_end(prefix + place.queue + FOLDER)
         if foreign and not queue.inbox:
-            # The other keys may be any amount of data, and a queue's own begin with a digit.
+            # The keys under `NAME/` may be any amount of other data. Only items are still
+            # wanted, and those begin with a digit, so skip the rest.
             request.key = max(request.key, prefix + b"0")
             request.range_end = prefix + b":"
     return pairs, foreign, size
@@ -346,23 +373,24 @@ def _scan_items(queue: Queue, revision: int) -> Plan[tuple[list[KeyValue], bytes
 def scan(queue: Queue, revision: int = 0, *, writes: bool = False) -> Plan[Scan]:
     """Read all items and their states; none if the user may not."""
     if (namespaces := (yield from _namespaces(queue, writes=writes))) is None:
-        return Scan([], None, 0)
+        return NO_ITEMS
     try:
         pairs, foreign, size = yield from _scan_items(queue, revision)
     except errors.PermissionDenied:
-        return Scan([], None, 0)
-    hiding: dict[bytes, list[KeyValue]] = {}
-    for namespace in namespaces.copy() if pairs else ():
-        for kind in (CLAIMS, DELAYS):
-            for item, pair in (
-                yield from _scan_helpers(queue, namespaces, namespace, kind, revision)
-            ):
-                hiding.setdefault(_prefix(queue) + item, []).append(pair)
+        return NO_ITEMS
+    hiding = yield from _hiding_keys(queue, namespaces if pairs else [], revision)
     if not queue.has_priorities:
         pairs.sort(key=lambda pair: pair.mod_revision)
-    return Scan(
-        [Item(each, _state(each, hiding.get(each.key, []))) for each in pairs], foreign, size
-    )
+    items = [Item(each, _state(each, hiding.get(_item_of(queue, each.key), []))) for each in pairs]
+    return Scan(items, foreign, size)
+
+
+def probes(queue: Queue) -> Plan[list[Operation]]:
+    """Reads that count the keys which may be items or old dead letters."""
+    if (namespaces := (yield from _namespaces(queue, writes=False))) is None:
+        return []
+    prefixes = _prefix(queue), *_within(queue, namespaces, FAILED)
+    return [get(each, prefix=True, count_only=True) for each in prefixes]
 
 
 def counts(queue: Queue, found: Scan, revision: int) -> Plan[QueueCounts]:
@@ -376,7 +404,7 @@ def counts(queue: Queue, found: Scan, revision: int) -> Plan[QueueCounts]:
 
 def time_of(queue: Queue, key: bytes) -> int:
     """When an item was put, in Unix nanoseconds; 0 if its key does not tell."""
-    job_id = _made_id(key[len(_prefix(queue)) :]) or b""
+    job_id = _made_id(_item_of(queue, key)) or b""
     return layout.time_in(job_id[layout.PRIORITY_BYTES :])
 
 
@@ -384,7 +412,7 @@ def time_of(queue: Queue, key: bytes) -> int:
 
 
 class _Adoption(NamedTuple):
-    """An item that is waiting, with all that the Txn needs which adopts it."""
+    """A waiting item, and what is needed to make it a job."""
 
     pair: KeyValue
     job_id: bytes
@@ -392,6 +420,7 @@ class _Adoption(NamedTuple):
     removal: Draft
     """Deletes the item and its counters, if nothing has happened to it."""
     is_name_used: bool
+    """Whether the queue already has a job with the item's name."""
 
 
 class OldItems:
@@ -403,13 +432,13 @@ class OldItems:
         self._too_large: set[tuple[bytes, int]] = set()
 
     def reads(self, deadline: float | None) -> Plan[list[Operation]]:
-        """The read, if the user may make it, that tells whether there is a key under `NAME/`."""
+        """A read that tells whether any key lies under `NAME/`; none if the user may not adopt."""
         if (yield from _namespaces(self._queue, writes=True, deadline=deadline)) is None:
             return []
         return [get(_prefix(self._queue), prefix=True, limit=1, keys_only=True)]
 
     def note_denial(self) -> None:
-        """Leave `NAME/` alone for a while."""
+        """After PermissionDenied, ignore the keys under `NAME/` for `PERMISSIONS_S`."""
         self._known.namespaces[True] = None, self._queue.engine.clock() + PERMISSIONS_S
 
     def refresh(self, *, is_any: bool) -> Plan[None]:
@@ -424,7 +453,7 @@ class OldItems:
             found = yield from scan(self._queue, writes=True)
             waiting = [each.pair for each in found.items if each.state == "waiting"]
             known.waiting = deque(
-                each for each in waiting if (each.key, each.mod_revision) not in self._too_large
+                each.key for each in waiting if (each.key, each.mod_revision) not in self._too_large
             )
             known.is_backlog = 2 * len(known.waiting) > found.size
             rest = SCAN_REST * (clock() - began) if found.size > SHORT_SCAN else 0
@@ -435,79 +464,91 @@ class OldItems:
 
     def first_priority(self) -> bytes | None:
         """The priority of the first waiting item, as IDs begin with it; None if there is none."""
+        queue = self._queue
         try:
-            return self._priority_of(self._known.waiting[0])
+            item = _item_of(queue, self._known.waiting[0])
         except IndexError:
             return None
-
-    def _priority_of(self, pair: KeyValue) -> bytes:
-        queue = self._queue
-        item = pair.key[len(_prefix(queue)) :]
         return layout.priority_text(_priority(queue, item) if queue.has_priorities else 0)
 
     def take(self, write: Write, run: bytes | None, count: int) -> Plan[list[tuple[Marker, bytes]]]:
         """Adopt up to `count` items of the first priority, with their markers under `run`.
 
-        Without that prefix of a worker, the items are only deleted.
+        `run` is the prefix of a worker's markers. `get` passes None, which only deletes the items.
         """
+        queue = self._queue
         known = self._known
         try:
-            chosen = yield from self._choose(min(count, known.at_once))
-            return (yield from self._adopt(write, run, chosen)) if chosen else []
+            namespaces = (yield from _namespaces(queue, writes=True)) or []
+            used = [each for each in namespaces if each in known.used_namespaces]
+            chosen = yield from self._choose(min(count, known.at_once), used)
+            unused = [each for each in namespaces if each not in used]
+            return (yield from self._adopt(write, run, chosen, unused))
         except BaseException:
-            # The items that were tried may still be waiting, and must keep their places.
-            known.scan_at = self._queue.hints.upkeep_at = -math.inf
+            # The chosen items may still be waiting. Scan again, so that they keep their places.
+            known.scan_at = queue.hints.upkeep_at = -math.inf
             raise
 
-    def _choose(self, count: int) -> Plan[list[_Adoption]]:
+    def _choose(self, count: int, namespaces: list[bytes]) -> Plan[list[_Adoption]]:
         """Read the first items that are still waiting; other workers may have taken many."""
-        waiting = self._known.waiting
         priority = self.first_priority()
         many = count
         found: list[_Adoption] = []
         while not found and priority and self.first_priority() == priority:
-            pairs: list[KeyValue] = []
+            keys: list[bytes] = []
             with contextlib.suppress(IndexError):  # another thread has taken the last one
-                while len(pairs) < many and self.first_priority() == priority:
-                    pairs.append(waiting.popleft())
-            found = yield from _read_adoptions(self._queue, [each.key for each in pairs])
+                while len(keys) < many and self.first_priority() == priority:
+                    keys.append(self._known.waiting.popleft())
+            found = yield from _read_adoptions(self._queue, keys, namespaces)
             many = min(2 * many, 4 * AT_ONCE)
-            waiting = self._known.waiting
-        size = 0
-        for at, each in enumerate(found):
-            size += len(each.pair.value)
-            if at == count or (at and size > BYTES_AT_ONCE):
-                waiting.extendleft(later.pair._replace(value=b"") for later in reversed(found[at:]))
-                return found[:at]
-        return found
+        sizes = list(accumulate(len(each.pair.value) for each in found[:count]))
+        fitting = max(bisect_right(sizes, BYTES_AT_ONCE), 1)
+        self._keep(found[fitting:])
+        return found[:fitting]
+
+    def _keep(self, chosen: list[_Adoption]) -> None:
+        """Return items that were not adopted to the front of the waiting ones."""
+        self._known.waiting.extendleft(each.pair.key for each in reversed(chosen))
 
     def _adopt(
-        self, write: Write, run: bytes | None, chosen: list[_Adoption]
+        self, write: Write, run: bytes | None, chosen: list[_Adoption], unused: list[bytes]
     ) -> Plan[list[tuple[Marker, bytes]]]:
+        """Adopt the items, provided that the `unused` namespaces still have no claim or counter."""
         queue = self._queue
+        conditions = _has_no_claims(queue, unused)
         for each in chosen:
             if each.is_name_used:
-                # The item is a put of that name, whose job must not run twice at once.
-                priority = _priority(queue, each.record.name or b"")
+                # A job with the item's name exists, and one name must not run twice at once. So
+                # treat the item as a put with that name, which renews the job.
+                producer = Producer(queue, _priority(queue, each.record.name or b""), 0)
+                removal = each.removal.when(*conditions)
                 deadline = queue.engine.deadline(None)
-                producer = Producer(queue, priority, 0)
-                yield from producer.try_named(each.pair.value, each.record, each.removal, deadline)
+                if not (
+                    yield from producer.try_named(each.pair.value, each.record, removal, deadline)
+                ):
+                    self._known.used_namespaces.update(unused)
                 queue.hints.upkeep_at = -math.inf
         if not (chosen := [each for each in chosen if not each.is_name_used]):
             return []
-        request = Draft().then(*(nested(self._adopting(each, run)) for each in chosen)).request
+        batch = (
+            Draft().when(*conditions).then(*(nested(self._adopting(each, run)) for each in chosen))
+        )
         try:
-            response = yield from write(request)
+            response = yield from write(Draft().then(nested(batch)).request)
         except (errors.EtcdError, ValueError) as error:
             if isinstance(error, errors.NoSpace) or not does_not_fit(error):
                 raise
             self._note_refusal(chosen, error)
             return []
+        outcome = response.responses[0].response_txn
+        if not outcome.succeeded:  # an old worker has come since the scan
+            self._known.used_namespaces.update(unused)
+            self._keep(chosen)
         place = run or queue.keys.ready
         revision = response.header.revision
         return [
             (Marker(place + each.job_id, each.job_id, revision, each.record), each.pair.value)
-            for each, done in zip(chosen, response.responses, strict=False)
+            for each, done in zip(chosen, outcome.responses, strict=False)
             if done.response_txn.succeeded
         ]
 
@@ -522,10 +563,10 @@ class OldItems:
         return draft
 
     def _note_refusal(self, chosen: list[_Adoption], error: Exception) -> None:
-        known = self._known
+        """After a Txn was too large, try fewer items at once; skip one that alone is too large."""
         if len(chosen) > 1:
-            known.at_once = len(chosen) // 2
-            known.waiting.extendleft(each.pair._replace(value=b"") for each in reversed(chosen))
+            self._known.at_once = len(chosen) // 2
+            self._keep(chosen)
             return
         pair = chosen[0].pair
         self._too_large.add((pair.key, pair.mod_revision))
@@ -533,15 +574,16 @@ class OldItems:
         jobs_logger().warning(text, quoted(pair.key), str(error))
 
 
-def _read_adoptions(queue: Queue, keys: list[bytes]) -> Plan[list[_Adoption]]:
-    """Read items with their helper keys, and return those that are waiting."""
-    namespaces = (yield from _namespaces(queue, writes=True)) or []
+def _read_adoptions(
+    queue: Queue, keys: list[bytes], namespaces: list[bytes]
+) -> Plan[list[_Adoption]]:
+    """Read items with their helper keys in these namespaces, and return those that are waiting."""
     own = prefix_of(queue.engine)
     claims = [_helpers(queue, each, CLAIMS) for each in namespaces]
     # For each item: itself, its name, and in each namespace its claim and two counters.
     prefixes = [_whole(queue), own + queue.keys.name, *claims]
     prefixes += [each + counter for each in claims for counter in _COUNTERS[:2]]
-    items = [key[len(_prefix(queue)) :] for key in keys]
+    items = [_item_of(queue, key) for key in keys]
     wanted = [prefix + item for item in items for prefix in prefixes]
     found = iter((yield from batches.read(outside_namespace(queue.engine), wanted, 0, None)))
     adoptions = []
@@ -569,7 +611,7 @@ def _read_adoptions(queue: Queue, keys: list[bytes]) -> Plan[list[_Adoption]]:
 
 
 def _unchanged(queue: Queue, keys: list[bytes], found: list[KeyValue | None]) -> list[Condition]:
-    """The conditions that whole keys, also outside the namespace, are as they were read."""
+    """The conditions that these full keys are as they were read."""
     pairs = zip(keys, found, strict=True)
     conditions = [mod_revision(key) == (pair.mod_revision if pair else 0) for key, pair in pairs]
     for condition in conditions if prefix_of(queue.engine) else ():
@@ -577,18 +619,29 @@ def _unchanged(queue: Queue, keys: list[bytes], found: list[KeyValue | None]) ->
     return conditions
 
 
+def _has_no_claims(queue: Queue, namespaces: list[bytes]) -> list[Condition]:
+    """The conditions that the queue has neither a claim nor a counter in these namespaces."""
+    prefixes = [_helpers(queue, each, CLAIMS) for each in namespaces]
+    conditions = _unchanged(queue, prefixes, [None] * len(prefixes))
+    for condition in conditions:
+        condition.range_end = prefix_end(condition.key)
+    return conditions
+
+
 def _attempts(
     pair: KeyValue, attempts: KeyValue | None, returns: KeyValue | None
 ) -> tuple[int, int]:
-    """The attempts that an item has used, and its failures under claims without a limit."""
-    # A put of the item was a new job, unless `progress` made it and wrote `returns` with it.
+    """Return the fields `attempts` and `unlimited` of a `Record`, from an item's counters."""
+    # Counters from before the item's last put belong to an earlier job with the same key. The
+    # exception is a put by `progress`, which wrote `returns` in the same Txn.
     is_confirmed = returns is not None and returns.mod_revision >= pair.mod_revision
     is_older = any(
         each and each.create_revision < pair.mod_revision for each in (attempts, returns)
     )
     if is_older and not is_confirmed:
         return 0, 0
-    # Each failure under a claim without a limit has raised both the version and the value.
+    # A failure under a claim without a limit of attempts raised both the version and the value of
+    # `returns`. Giving the item back raised only the version.
     unlimited = int(returns.value[:9]) if returns and returns.value.isdigit() else 0
     given_back = max(returns.version - unlimited, 0) if returns else 0
     return max((attempts.version if attempts else 0) - given_back, 0), unlimited
@@ -604,7 +657,7 @@ def cancel(queue: Queue, key: bytes) -> Plan[bool]:
     """
     if (namespaces := (yield from _namespaces(queue, writes=True))) is None:
         return False
-    item = key[len(_prefix(queue)) :]
+    item = _item_of(queue, key)
     (found,) = yield from queue.read(get(key))
     if found and not _is_adoptable(queue, found[0]):
         raise ValueError(f"key: {foreign_note(queue, key)}")
@@ -612,12 +665,11 @@ def cancel(queue: Queue, key: bytes) -> Plan[bool]:
         # An interrupted `get` has put its item back under such a key.
         (found,) = yield from queue.read(get(key + b"/at-", prefix=True, limit=1))
     if not found:
-        letters = yield from _dead_letter_keys(queue, 0, item + b"/")
-        own = [each for each in letters if _failed_item(queue, each) == item]
-        yield from _delete(queue, own + [_error_key(queue, each) for each in own])
+        letters = yield from _dead_letters_of(queue, item)
+        yield from _delete(queue, letters + [_error_key(queue, each) for each in letters])
         return False
     pair = found[0]
-    item = pair.key[len(_prefix(queue)) :]
+    item = _item_of(queue, pair.key)
     claims = [_helpers(queue, each, CLAIMS) + item for each in namespaces]
     hiding = yield from batches.read(outside_namespace(queue.engine), claims, 0, None)
     draft = Draft().when(mod_revision(pair.key) == pair.mod_revision).then(delete(pair.key))
@@ -645,7 +697,7 @@ def clear(queue: Queue) -> Plan[int]:
         keys = [each.key for each in pairs if each and _is_adoptable(queue, each)]
     letters = yield from _dead_letter_keys(queue, 0)
     count = yield from _delete(queue, keys + letters)
-    items = {key[len(_prefix(queue)) :] for key in keys}
+    items = {_item_of(queue, key) for key in keys}
     helpers = [_error_key(queue, each) for each in letters]
     with contextlib.suppress(errors.PermissionDenied):
         for prefix in _helper_prefixes(queue, namespaces) if items else ():
@@ -679,7 +731,7 @@ def _failed_item(queue: Queue, key: bytes) -> bytes | None:
     namespace, is_failed, rest = key.partition(FAILED)
     item_key, _, revision = (namespace + rest).rpartition(b"/")
     is_own = is_failed and revision.isdigit() and is_old_key(queue, item_key)
-    return item_key[len(_prefix(queue)) :] if is_own and len(namespace) < len(queue.name) else None
+    return _item_of(queue, item_key) if is_own and len(namespace) < len(queue.name) else None
 
 
 def is_dead_letter(queue: Queue, key: bytes) -> bool:
@@ -699,6 +751,11 @@ def _dead_letter_keys(queue: Queue, revision: int, beginning: bytes = b"") -> Pl
             found = yield from queue.scan(prefix + beginning, revision, keys_only=True)
             keys += [each.key for each in found if is_dead_letter(queue, each.key)]
     return keys
+
+
+def _dead_letters_of(queue: Queue, item: bytes) -> Plan[list[bytes]]:
+    keys = yield from _dead_letter_keys(queue, 0, item + b"/")
+    return [each for each in keys if _failed_item(queue, each) == item]
 
 
 def _with_errors(queue: Queue, pairs: list[KeyValue]) -> Plan[list[DeadLetter]]:
@@ -748,16 +805,14 @@ class OldDeadLetters:
 
 def dead_letter_of(queue: Queue, key: bytes) -> Plan[DeadLetter | None]:
     """The last old dead letter of the item `key`."""
-    item = key[len(_prefix(queue)) :]
-    keys = yield from _dead_letter_keys(queue, 0, item + b"/")
-    own = [each for each in keys if _failed_item(queue, each) == item]
-    found = [each for each in (yield from batches.read(queue.engine, own, 0, None)) if each]
+    keys = yield from _dead_letters_of(queue, _item_of(queue, key))
+    found = [each for each in (yield from batches.read(queue.engine, keys, 0, None)) if each]
     letters = yield from _with_errors(queue, found)
     return max(letters, key=lambda each: each.create_revision, default=None)
 
 
 def revival(queue: Queue, pair: KeyValue) -> Plan[tuple[DeadLetter, int, Draft]]:
-    """Return an old dead letter, its priority, and the deletion of the key with its error."""
+    """Return an old dead letter, its priority, and a Txn that deletes its error's key."""
     (letter,) = yield from _with_errors(queue, [pair])
     also = Draft().then(delete(_error_key(queue, pair.key))) if letter.error else Draft()
     return letter, _priority(queue, _failed_item(queue, pair.key) or b""), also

@@ -1,21 +1,25 @@
-"""What an operator sees of queues, without knowing whether they have priorities."""
+"""Counts, lists and describes queues, for `counts()`, `pykvctl queue` and the console.
+
+These callers need not know whether a queue has priorities.
+"""
 
 from __future__ import annotations
 
 import contextlib
-from collections import defaultdict
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from pykvd.client import errors
 from pykvd.client.queues import adoption, layout, upkeep
 from pykvd.client.queues.layout import NANOSECONDS, PRIORITY_BYTES
-from pykvd.client.queues.queue import PAGE, Queue
-from pykvd.client.services import batches, paging
+from pykvd.client.queues.queue import Queue
+from pykvd.client.recipes.discovery import Found, find_keys
+from pykvd.client.services import batches
 from pykvd.client.services.recipe_keys import queue_place
 from pykvd.client.txn import get
 from pykvd.client.values import QueueCounts
-from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
+from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.common.etcd.queue_keys import FAILED, FOLDER
 
 if TYPE_CHECKING:
@@ -24,13 +28,16 @@ if TYPE_CHECKING:
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
     from pykvd.client.queues.layout import Marker
+    from pykvd.client.values import RangeResult
 
 T = TypeVar("T")
 
 FIRST_JOBS: Final = 16
-"""The first ready jobs of each priority, among which the oldest is looked for."""
+"""How many ready jobs of each priority are read to find the queue's oldest one."""
 PRIORITIES_MAX: Final = 100
-"""The most priorities whose first jobs are looked at."""
+"""The most priorities for which that is done."""
+# A quick test that most other keys fail: the marks of a queue's folder, an old dead letter or item.
+_MAY_BE_OF_QUEUE: Final = re.compile(rb"%b|%b|/\d{34}" % (FOLDER, FAILED))
 
 
 @dataclass(frozen=True)
@@ -43,20 +50,22 @@ class Summary:
     """How long the oldest ready job has been waiting; None if there is none."""
     workers: int
     foreign_key: bytes | None
-    """The first key under `NAME/` that the queue leaves alone."""
+    """The first key under `NAME/` that is no job, if there is one (see `adoption.Scan`)."""
     exists: bool
     """Whether the queue has any key."""
 
 
 @dataclass(frozen=True)
 class JobInfo:
-    """A job that waits or runs."""
+    """A job that waits, runs or is delayed."""
 
     key: bytes
     name: bytes | None
     attempts: int
     """The attempts that are used up, without one that is running."""
     value: bytes
+    due_in_s: float | None = None
+    """The rest of a delayed job's delay; None for an old item, whose key does not tell."""
 
 
 @dataclass(frozen=True)
@@ -72,18 +81,22 @@ class WorkerInfo:
 
 @dataclass(frozen=True)
 class Details:
-    """A queue with its workers, and its first waiting jobs."""
+    """A queue with its workers, and its first waiting and delayed jobs."""
 
     summary: Summary
     workers: list[WorkerInfo]
     waiting: list[JobInfo]
+    delayed: list[JobInfo]
 
 
 class _State(NamedTuple):
     """A queue at one revision."""
 
     survey: upkeep.Survey
+    first_ready: RangeResult
+    results: int
     abandoned: list[Marker]
+    """The markers of dead workers' jobs, which count as waiting."""
     old: adoption.Scan
     counts: QueueCounts
 
@@ -103,50 +116,45 @@ def summarize(queue: Queue) -> Plan[Summary]:
 
 
 def describe(queue: Queue, limit: int = 10) -> Plan[Details]:
-    """A queue's summary, its workers with their jobs, and the first `limit` waiting jobs."""
+    """A queue's summary, its workers' jobs, and its first `limit` waiting and delayed jobs."""
 
     def read() -> Plan[Details]:
         state = yield from _state(queue)
         summary = yield from _summary(queue, state)
         workers = yield from _workers(queue, state.survey)
-        return Details(summary, workers, (yield from _waiting(queue, state, limit)))
+        waiting = yield from _waiting(queue, state, limit)
+        return Details(summary, workers, waiting, (yield from _delayed(queue, state, limit)))
 
     return _at_one_revision(queue, read)
 
 
 def list_queues(engine: Engine, prefix: bytes) -> Plan[list[Summary]]:
-    """Summarize the queues whose names begin with `prefix`. This reads all other keys there."""
-    names = yield from _names(engine, prefix)
-    with contextlib.suppress(errors.PermissionDenied):
-        names |= yield from _names(engine, FAILED + prefix)
+    """Summarize the queues whose names begin with `prefix`. Reads the names of all keys there."""
     summaries = []
-    for name in sorted(names):
-        summaries.append((yield from summarize(Queue(engine, name + b"/"))))  # noqa: PERF401 - a plan
+    for name in sorted((yield from find_queues(engine, prefix)).names):
+        summaries.append((yield from summarize(Queue(engine, name))))  # noqa: PERF401 - a plan
     return summaries
 
 
-def _names(engine: Engine, prefix: bytes) -> Plan[set[bytes]]:
-    end = prefix_end(prefix) if prefix else FROM_KEY
-    read = get(prefix or FROM_KEY, end, limit=paging.FIRST_PAGE, keys_only=True)
-    names = set()
-    while True:
-        (page,) = yield from Queue(engine, prefix).read(read)
-        place = None
-        for pair in page:
-            place = queue_place(pair.key)
-            if name := place.queue if place else adoption.queue_name(pair.key):
-                names.add(name)
-        if not (page.more and page.kvs):
-            return names
-        paging.advance_page(read.request_range, page.kvs, PAGE)
-        if place:
-            read.request_range.key = prefix_end(place.queue + FOLDER)
-            if end != FROM_KEY and read.request_range.key >= end:
-                return names
+def find_queues(engine: Engine, prefix: bytes, since: int = 0) -> Plan[Found]:
+    """Find the queues that have a key which was put after the revision `since`."""
+    keys, revision = yield from find_keys(engine, prefix, _MAY_BE_OF_QUEUE, since)
+    if prefix:  # otherwise the old dead letters were among all keys
+        with contextlib.suppress(errors.PermissionDenied):
+            keys |= (yield from find_keys(engine, FAILED + prefix, _MAY_BE_OF_QUEUE, since)).names
+    names = (
+        place.queue if (place := queue_place(key)) else adoption.queue_name(key) for key in keys
+    )
+    return Found({_name_to_open(name) for name in names if name}, revision)
+
+
+def _name_to_open(name: bytes) -> bytes:
+    """`Queue` takes one slash off a name, so one that ends with a slash needs another."""
+    return name + b"/" if name.endswith(b"/") else name
 
 
 def _at_one_revision(queue: Queue, read: Callable[[], Plan[T]]) -> Plan[T]:
-    """Repeat a read of several steps while compactions come between them."""
+    """Run a read of several requests, and again if its revision is compacted meanwhile."""
     deadline = queue.engine.deadline(None)
     while queue.engine.clock() < deadline:
         with contextlib.suppress(errors.Compacted):
@@ -156,8 +164,19 @@ def _at_one_revision(queue: Queue, read: Callable[[], Plan[T]]) -> Plan[T]:
 
 def _state(queue: Queue) -> Plan[_State]:
     keys = queue.keys
-    reads = (get(each, prefix=True, count_only=True) for each in (keys.failed, keys.result))
-    seen = yield from upkeep.survey(queue, None, *reads)
+    reads = (
+        get(keys.failed, prefix=True, count_only=True),
+        get(keys.result, prefix=True, count_only=True),
+        get(keys.ready, prefix=True, limit=FIRST_JOBS),
+    )
+    # Few queues have old keys. So only count them here, and save the requests that read them.
+    try:
+        seen = yield from upkeep.survey(queue, None, *reads, *(yield from adoption.probes(queue)))
+        has_old_keys = any(each.count for each in seen.others[len(reads) :])
+    except (errors.PermissionDenied, errors.TooManyOps):
+        seen = yield from upkeep.survey(queue, None, *reads)
+        has_old_keys = True
+    failed, results, ready = seen.others[: len(reads)]
     revision = seen.jobs.revision
     abandoned = yield from upkeep.abandoned(queue, seen, None, revision)
     claimed = seen.running.count - len(abandoned)
@@ -165,90 +184,113 @@ def _state(queue: Queue) -> Plan[_State]:
     # A job without a marker waits too, since the next idle worker makes it ready.
     marked = seen.ready.count + seen.due.count + len(abandoned)
     waiting = max(marked, seen.jobs.count - claimed - delayed)
-    new = waiting, claimed, delayed, seen.others[0].count
-    old = yield from adoption.scan(queue, revision)
-    both = zip(new, (yield from adoption.counts(queue, old, revision)), strict=True)
-    return _State(seen, abandoned, old, QueueCounts(*map(sum, both)))
+    total = QueueCounts(waiting, claimed, delayed, failed.count)
+    old = adoption.NO_ITEMS
+    if has_old_keys:
+        old = yield from adoption.scan(queue, revision)
+        both = zip(total, (yield from adoption.counts(queue, old, revision)), strict=True)
+        total = QueueCounts(*map(sum, both))
+    return _State(seen, ready, results.count, abandoned, old, total)
 
 
 def _summary(queue: Queue, state: _State) -> Plan[Summary]:
     seen = state.survey
     keys = queue.keys
     times = [layout.time_in(each.key[len(keys.due) :]) for each in seen.due.kvs[:1]]
-    markers = state.abandoned + (yield from _first_of_each_priority(queue, seen.jobs.revision))
+    markers = state.abandoned + (yield from _first_of_each_priority(queue, state))
     times += [each.record.since or layout.time_in(each.job_id[PRIORITY_BYTES:]) for each in markers]
     times += [
         adoption.time_of(queue, pair.key) for pair, was in state.old.items if was == "waiting"
     ]
     oldest = min(filter(None, times), default=None)
     return Summary(
-        # `Queue` takes one slash off a name, so one that ends with a slash needs another.
-        name=queue.name + b"/" if queue.name.endswith(b"/") else queue.name,
+        name=_name_to_open(queue.name),
         counts=state.counts,
         oldest_ready_s=None if oldest is None else max(seen.now - oldest, 0) / NANOSECONDS,
         workers=sum(1 for each in seen.workers if each.lease),
         foreign_key=state.old.foreign_key,
-        exists=any(state.counts) or bool(seen.workers or seen.others[1].count),
+        exists=any(state.counts) or bool(seen.workers or state.results),
     )
 
 
-def _first_of_each_priority(queue: Queue, revision: int) -> Plan[list[Marker]]:
+def _first_of_each_priority(queue: Queue, state: _State) -> Plan[list[Marker]]:
     keys = queue.keys
-    read = get(keys.ready, prefix=True, limit=FIRST_JOBS, revision=revision)
-    markers: list[Marker] = []
-    for _ in range(PRIORITIES_MAX):
-        (page,) = yield from queue.read(read)
-        markers += map(keys.marker, page)
+    page = state.first_ready
+    markers = [*map(keys.marker, page)]
+    for _ in range(PRIORITIES_MAX - 1):
         if not (page.more and page.kvs):
             break
-        read.request_range.key = prefix_end(page[-1].key[: len(keys.ready) + PRIORITY_BYTES])
+        rest = prefix_end(page[-1].key[: len(keys.ready) + PRIORITY_BYTES]), prefix_end(keys.ready)
+        revision = state.survey.jobs.revision
+        (page,) = yield from queue.read(get(*rest, limit=FIRST_JOBS, revision=revision))
+        markers += map(keys.marker, page)
     return markers
 
 
 def _workers(queue: Queue, seen: upkeep.Survey) -> Plan[list[WorkerInfo]]:
     keys = queue.keys
     revision = seen.jobs.revision
-    markers = defaultdict(list)
-    for pair in (yield from queue.scan(keys.run, revision)):
-        markers[keys.worker_of(pair.key)].append(keys.marker(pair))
-    workers = []
+    workers = {}
     for pair in seen.workers:
         if pair.lease:
             fields = layout.decode_fields(pair.value)
-            worker = WorkerInfo(
+            workers[pair.key] = WorkerInfo(
                 id=pair.key[len(keys.worker) :].decode(errors="replace"),
                 host=layout.text_in(fields, "host") or "",
                 pid=layout.number_in(fields, "pid"),
                 slots=layout.number_in(fields, "slots"),
-                jobs=(yield from _jobs(queue, markers[pair.key], revision)),
+                jobs=[],
             )
-            workers.append(worker)
-    return workers
+    running = yield from queue.scan(keys.run, revision)
+    markers = [keys.marker(each) for each in running if keys.worker_of(each.key) in workers]
+    for marker_key, job in (yield from _jobs(queue, markers, revision)).items():
+        workers[keys.worker_of(marker_key)].jobs.append(job)
+    return list(workers.values())
 
 
 def _waiting(queue: Queue, state: _State, limit: int) -> Plan[list[JobInfo]]:
     """The first waiting jobs: old items, and then the others in the order of their IDs."""
     keys = queue.keys
     revision = state.survey.jobs.revision
-    old_keys = [pair.key for pair, was in state.old.items if was == "waiting"][:limit]
-    items = yield from batches.read(queue.engine, old_keys, revision, None)
-    jobs = [JobInfo(each.key, None, 0, each.value) for each in items if each]
+    jobs = yield from _old_jobs(queue, state, "waiting", limit)
     if left := limit - len(jobs):
-        (ready,) = yield from queue.read(
-            get(keys.ready, prefix=True, limit=left, revision=revision)
-        )
+        read = get(keys.ready, prefix=True, limit=left, revision=revision)
+        (ready,) = yield from queue.read(read)
         markers = [*map(keys.marker, [*ready, *state.survey.due]), *state.abandoned]
-        jobs += yield from _jobs(
-            queue, sorted(markers, key=lambda each: each.job_id)[:left], revision
-        )
+        markers.sort(key=lambda each: each.job_id)
+        jobs += (yield from _jobs(queue, markers[:left], revision)).values()
     return jobs
 
 
-def _jobs(queue: Queue, markers: list[Marker], revision: int) -> Plan[list[JobInfo]]:
+def _delayed(queue: Queue, state: _State, limit: int) -> Plan[list[JobInfo]]:
+    """The first delayed jobs: those that are due soonest, and then old items."""
+    keys = queue.keys
+    seen = state.survey
+    revision = seen.jobs.revision
+    jobs = []
+    if limit and seen.delayed:
+        read = get(seen.delayed[0].key, prefix_end(keys.due), limit=limit, revision=revision)
+        (page,) = yield from queue.read(read)
+        for key, job in (yield from _jobs(queue, [*map(keys.marker, page)], revision)).items():
+            due = layout.time_in(key[len(keys.due) :])
+            jobs.append(replace(job, due_in_s=max(due - seen.now, 0) / NANOSECONDS))
+    return jobs + (yield from _old_jobs(queue, state, "delayed", limit - len(jobs)))
+
+
+def _old_jobs(queue: Queue, state: _State, wanted: str, limit: int) -> Plan[list[JobInfo]]:
+    keys = [each.pair.key for each in state.old.items if each.state == wanted][:limit]
+    items = yield from batches.read(queue.engine, keys, state.survey.jobs.revision, None)
+    return [JobInfo(each.key, None, 0, each.value) for each in items if each]
+
+
+def _jobs(queue: Queue, markers: list[Marker], revision: int) -> Plan[dict[bytes, JobInfo]]:
+    """Read the markers' jobs; return those that exist, by the markers' keys."""
     wanted = [queue.keys.job + each.job_id for each in markers]
     found = yield from batches.read(queue.engine, wanted, revision, None)
-    return [
-        JobInfo(queue.key_of(marker), marker.record.name, marker.record.attempts, job.value)
+    return {
+        marker.key: JobInfo(
+            queue.key_of(marker), marker.record.name, marker.record.attempts, job.value
+        )
         for marker, job in zip(markers, found, strict=True)
         if job
-    ]
+    }

@@ -1,4 +1,4 @@
-"""What handlers return, and the wait for it."""
+"""Encodes the values that handlers return, and waits for a job's result."""
 
 from __future__ import annotations
 

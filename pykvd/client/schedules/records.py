@@ -23,10 +23,11 @@ from pykvd.client.recipes.waiting import commit, pair_of
 from pykvd.client.txn import Draft, get
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
+    from pykvd.client.txn import Operation
     from pykvd.client.values import KeyValue
 
 T = TypeVar("T")
@@ -34,6 +35,8 @@ T = TypeVar("T")
 FORMAT: Final = 1
 RECORD: Final = b"/last-run"
 ATTEMPT: Final = b"/last-attempt"
+READS: Final = 3
+"""The length of `Keys.reads`."""
 NO_REPORT: Final = "the run has not reported its end: it was interrupted, or lost its lock"
 
 
@@ -101,6 +104,11 @@ class State:
     attempt_revision: int
     is_locked: bool
 
+    @property
+    def exists(self) -> bool:
+        """Whether the schedule has any key."""
+        return bool(self.record or self.attempt or self.is_locked)
+
 
 class Keys:
     """The keys of the schedule with this name."""
@@ -113,9 +121,16 @@ class Keys:
 
     def read(self, engine: Engine) -> Plan[State]:
         """Read the keys; raises NameConflict for a value that no schedule has written."""
-        holders = get(self.lock + b"/", prefix=True, limit=1)
-        done = yield from commit(engine, Draft().then(get(self.record), get(self.attempt), holders))
-        record_pair, attempt_pair, holder = map(pair_of, done.responses)
+        done = yield from commit(engine, Draft().then(*self.reads()))
+        return self.state_of(done.responses)
+
+    def reads(self) -> list[Operation]:
+        """The operations whose responses `state_of` takes."""
+        return [get(self.record), get(self.attempt), get(self.lock + b"/", prefix=True, limit=1)]
+
+    def state_of(self, responses: Sequence[object]) -> State:
+        """Decode the responses to `reads`; raises NameConflict as `read` does."""
+        record_pair, attempt_pair, holder = map(pair_of, responses)
         record = self._decoded(record_pair, _record)
         attempt = self._decoded(attempt_pair, _attempt)
         # A process of pykvd 0.15.0 leaves the attempt's key behind when its run succeeds.

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
-from pykvd.client.inputs.requests import range_request
-from pykvd.client.recipes.waiting import read
-from pykvd.client.schedules.records import ATTEMPT, RECORD, Keys
-from pykvd.client.services.recipe_keys import queue_place
-from pykvd.common.etcd.keyrange import prefix_end
-from pykvd.common.etcd.queue_keys import FOLDER
+from pykvd.client.recipes.discovery import Found, find_keys
+from pykvd.client.recipes.waiting import commit
+from pykvd.client.schedules.records import ATTEMPT, READS, RECORD, Keys
+from pykvd.client.services import batches
+from pykvd.client.txn import Draft
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pykvd.client.inputs.arguments import Data
     from pykvd.client.schedules.records import Run, State
 
-_PAGE: Final = 2000
+_ENDING: Final = re.compile(rb"(%b|%b)\Z" % (RECORD, ATTEMPT))
 
 
 @dataclass(frozen=True)
@@ -49,35 +49,40 @@ def schedule_status(engine: Engine, name: Data) -> Plan[ScheduleStatus | None]:
     """Describe one schedule; None if it has no keys. Raises NameConflict for foreign values."""
     keys = Keys(name)
     state = yield from keys.read(engine)
-    if state.record or state.attempt or state.is_locked:
-        return _described(keys.name, state)
-    return None
+    return _described(keys.name, state) if state.exists else None
 
 
-def list_schedules(engine: Engine, prefix: Data = b"") -> Plan[list[ScheduleStatus]]:
+def list_schedules(engine: Engine, prefix: bytes = b"") -> Plan[list[ScheduleStatus]]:
     """Describe the schedules below `prefix`, by name. Reads the names of all keys below it."""
+    found = yield from find_schedules(engine, prefix)
+    return (yield from describe_schedules(engine, sorted(found.names)))
+
+
+def find_schedules(engine: Engine, prefix: bytes, since: int = 0) -> Plan[Found]:
+    """Find the names that may be schedules', among the keys put after the revision `since`."""
+    keys, revision = yield from find_keys(engine, prefix, _ENDING, since)
+    return Found({key.rpartition(b"/")[0] for key in keys}, revision)
+
+
+def describe_schedules(engine: Engine, names: list[bytes]) -> Plan[list[ScheduleStatus]]:
+    """Describe those of the names that are schedules', in few requests."""
+    # `Keys` removes one final slash. Add one, so that a name keeps its own.
+    wanted = [Keys(name + b"/") for name in names]
     found = []
-    for name in (yield from _names(engine, prefix)):
-        with suppress(errors.NameConflict):  # another program's key has the same ending
-            if status := (yield from schedule_status(engine, name)):
-                found.append(status)
-    return sorted(found, key=lambda status: status.name)
 
+    def send(some: slice, _: int) -> Plan[None]:
+        reads = [read for keys in wanted[some] for read in keys.reads()]
+        done = yield from commit(engine, Draft().then(*reads))
+        for at, keys in enumerate(wanted[some]):
+            with suppress(errors.NameConflict):  # another program's key has the same ending
+                state = keys.state_of(done.responses[READS * at : READS * (at + 1)])
+                if state.exists:
+                    found.append(_described(keys.name, state))
 
-def _names(engine: Engine, prefix: Data) -> Plan[set[bytes]]:
-    """Return the possible names, each with a slash, because `Keys` removes one from the end."""
-    request = range_request(prefix, prefix=True, keys_only=True, limit=_PAGE)
-    names = set[bytes]()
-    while True:
-        page = yield from read(engine, request)
-        ours = (each.key for each in page if each.key.endswith((RECORD, ATTEMPT)))
-        names.update(key[: key.rindex(b"/") + 1] for key in ours)
-        if not (page.more and page.kvs):
-            return names
-        last = page.kvs[-1].key
-        # Skip the rest of a queue's keys, which may be millions.
-        place = queue_place(last)
-        request.key = prefix_end(place.queue + FOLDER) if place else last + b"\0"
+    # One of the reads is a range, which has the name twice.
+    sizes = [(READS + 1) * (len(keys.attempt) + batches.OP_BYTES) for keys in wanted]
+    yield from batches.in_batches(engine, sizes, send, lambda max_ops: max_ops // READS)
+    return found
 
 
 def _described(name: bytes, state: State) -> ScheduleStatus:

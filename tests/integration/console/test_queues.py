@@ -109,6 +109,33 @@ def test_jobs_are_retried_and_cancelled_after_a_review(tab, client):
     retry_and_cancel(tab, client)
 
 
+def test_a_delayed_job_is_listed_and_cancelled(tab, client):
+    queue = client.queue("postponed")
+    queue.put("unwanted", delay=3600)
+    queue.put("wanted later", delay=86_400)
+    page = tab.open("#/queues/postponed")
+    row = page.get_by_role("region", name="Delayed jobs").get_by_role("row").filter(has_text="unw")
+    assert row.locator("[data-label='Due in']").inner_text().endswith(" min")
+    press(row, "Cancel")
+    finish(page.get_by_role("dialog"), "Cancel the job")
+    row.wait_for(state="detached")
+    assert [each.value for each in client.range("postponed#/job/", prefix=True)] == [
+        b"wanted later"
+    ]
+
+
+def test_the_list_gains_new_queues_and_loses_empty_ones(tab, client):
+    client.queue("changing/a").put("")
+    client.queue("changing/b").put("")
+    page = tab.open("#/queues?prefix=changing/")
+    page.get_by_role("region", name="changing/a").wait_for()
+    client.queue("changing/c").put("")
+    client.queue("changing/a").clear()
+    page.get_by_role("region", name="changing/c").wait_for()
+    page.get_by_role("region", name="changing/a").wait_for(state="detached")
+    assert page.locator(".queue > h3").all_inner_texts() == ["changing/b", "changing/c"]
+
+
 @pytest.mark.etcd
 def test_pykvctl_ui_retries_and_cancels_jobs_in_a_real_etcd(browser):
     with (
@@ -187,6 +214,7 @@ def test_a_user_sees_and_changes_only_the_queues_that_its_roles_allow(browser):
         ("show", {"name": 1}),
         ("show", {"name": ["cQ=="]}),
         ("queues", {"names": "cQ=="}),
+        ("search-queues", {"prefix": "", "since": "-1"}),
         ("cancel", {"name": "cQ==", "key": "b3RoZXI="}),
     ],
 )

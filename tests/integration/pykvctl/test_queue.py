@@ -15,7 +15,7 @@ import pykvd
 from pykvd.client.queues import dead_letters
 from tests.harness import PYKVD, running
 from tests.harness.completion import offered
-from tests.harness.old_queues import item_key
+from tests.harness.old_queues import item_key, put_delayed
 from tests.integration.pykvctl.past import Cli
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.terminals import on_pty
@@ -315,6 +315,22 @@ def test_queue_show_names_the_workers_with_their_jobs_and_the_first_waiting_jobs
     (worker,) = shown["workers"]
     assert (worker["pid"], [job["name"] for job in worker["jobs"]]) == (os.getpid(), ["doc"])
     assert [b64decode(job["value"]) for job in shown["first_waiting"]] == [b"a", b"b", b"c"]
+
+
+def test_queue_show_lists_the_delayed_jobs_that_are_due_first(cli, client, name):
+    queue = client.queue(name)
+    old = put_delayed(client, name.encode(), "old")
+    late, soon = (queue.put(f"{hours} h", delay=hours * 3600) for hours in (9, 2))
+    title, line = cli("queue", "show", name, "--limit=1").split("\n\n")[1].splitlines()
+    assert title == "delayed: the first 1 of 3"
+    assert line.startswith(
+        tuple(f'  "{soon.decode()}"\t-\t0\t"2 h"\t{left}' for left in ("1h5", "2h0"))
+    )
+    shown = json.loads(cli("queue", "show", name, "-wjson"))["first_delayed"]
+    assert [b64decode(job["key"]) for job in shown] == [soon, late, old]
+    hours = [job["due_in_seconds"] and round(job["due_in_seconds"] / 3600) for job in shown]
+    assert hours == [2, 9, None]
+    assert "first" not in cli("queue", "show", name, "--limit=0")
 
 
 def test_queue_put_adds_a_job_whose_key_queue_cancel_takes(cli, client, name):

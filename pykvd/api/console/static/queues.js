@@ -14,7 +14,7 @@ import { addressOf } from "./route.js";
 import { preview } from "./value.js";
 
 const LOOK_MS = 3000;
-/** A search reads the names of all keys, so the page waits this many times as long as it took before the next. */
+/** Even a search for new keys grows with the store, so the page waits this many times its duration before the next. */
 const SEARCH_PAUSE = 20;
 const CARDS = 24;
 const ROWS = 50;
@@ -77,35 +77,54 @@ function follow(signal, draw) {
   return { element: h("div", {}, state, body), view };
 }
 
-/** The queues or schedules below `prefix` that the user may read, by name: `{found, isWhole}`. */
-async function search(noun, prefix, signal) {
+/**
+ * Adds to `known` the names of the queues or schedules below `prefix` that the user may read; resolves to whether those are all.
+ * `known.revisions` has the revision of the last search of each folder, so that the next one reads only the keys put since.
+ */
+async function search(noun, prefix, known, signal) {
   const allowed = await permissions();
   const isWhole = may(allowed, "read", ...prefixRange(prefix));
   const own = readable(allowed).filter(({ folder, path }) => folder && startsWith(path, prefix));
   const isForeign = (error) => !isWhole && isDenied(error);
-  // A search of a large store may take longer than `load` waits.
-  const below = ({ path }) => ask(`search-${noun}s`, { prefix: toBase64(path) }, { signal }).catch(unless(isForeign, []));
-  const all = (await Promise.all((isWhole ? [{ path: prefix }] : own).map(below))).flat();
-  const found = [...new Map(all.map((each) => [each.name, each])).values()];
-  return { found: found.sort((a, b) => compare(fromBase64(a.name), fromBase64(b.name))), isWhole };
+  const below = async (folder) => {
+    // A search of a large store may take longer than `load` waits.
+    const found = await ask(`search-${noun}s`, { prefix: folder, since: known.revisions.get(folder) ?? "0" }, { signal });
+    for (const name of found.names) known.names.add(name);
+    known.revisions.set(folder, found.revision);
+  };
+  await Promise.all((isWhole ? [{ path: prefix }] : own).map(({ path }) => below(toBase64(path)).catch(unless(isForeign, null))));
+  return isWhole;
 }
 
-/** The elements of a list of queues or schedules, of which `draw` gets `size` at a time. Between searches only those are read. */
+/** The elements of a list of queues or schedules, of which `draw` gets `size` at a time. Only those are described. */
 function listing(noun, size, prefix, signal, draw) {
-  let [known, nextSearch] = [null, 0];
-  document.addEventListener("interrupted", () => (nextSearch = 0), { signal });
+  const nothing = () => ({ names: new Set(), revisions: new Map(), nextSearch: 0, isWhole: true });
+  let latest = nothing();
+  document.addEventListener("interrupted", () => (latest = nothing()), { signal });
   const pages = pager(noun, size, () => view.refresh());
-  const { element, view } = follow(signal, async (attempt) => {
+  const read = async (known, attempt) => {
     const begun = performance.now();
-    const isSearch = begun >= nextSearch;
-    if (isSearch) {
-      known = await search(noun, prefix, attempt);
-      nextSearch = begun + SEARCH_PAUSE * (performance.now() - begun);
+    if (begun >= known.nextSearch) {
+      const isFirst = !known.revisions.size;
+      known.isWhole = await search(noun, prefix, known, attempt);
+      known.nextSearch = isFirst ? 0 : begun + SEARCH_PAUSE * (performance.now() - begun);
     }
-    const page = pages.page(known.found);
-    const entries = isSearch ? page : await load(`${noun}s`, { names: page.map(({ name }) => name) }, attempt);
-    return [!known.isWhole && note(`Only the ${noun}s that your roles let you read are shown.`), entries.length ? draw(entries) : note("There are none.")];
-  });
+    for (;;) {
+      const page = pages.page([...known.names].sort((a, b) => compare(fromBase64(a), fromBase64(b))));
+      const entries = await load(`${noun}s`, { names: page }, attempt);
+      // A name without an entry has lost its keys. Forget it, and fill the page with later names.
+      const gone = page.filter((name) => !entries.some((each) => each.name === name));
+      if (!gone.length) return [!known.isWhole && note(`Only the ${noun}s that your roles let you read are shown.`), entries.length ? draw(entries) : note("There are none.")];
+      for (const name of gone) known.names.delete(name);
+    }
+  };
+  const { element, view } = follow(signal, (attempt) =>
+    read(latest, attempt).catch((error) => {
+      // The user's roles may have changed, so search anew.
+      if (isDenied(error)) latest = nothing();
+      throw error;
+    }),
+  );
   return [pages.element, element];
 }
 
@@ -147,15 +166,18 @@ function showQueue(root, path, lengths, signal) {
     h("div", { "data-key": title }, h("h2", {}, title), listed.length ? content : note("There are none."), total > listed.length && note(`These are the first ${count(listed.length)} of ${count(total)}.`));
 
   const { element } = follow(signal, async (attempt) => {
-    const [{ summary, workers, waiting: next, failed }, allowed] = await Promise.all([load("show", { name }, attempt), permissions()]);
+    const [{ summary, workers, waiting: next, delayed, failed }, allowed] = await Promise.all([load("show", { name }, attempt), permissions()]);
     const writes = ({ key }) => may(allowed, "write", fromBase64(key));
-    const jobs = (label, rows) => table(label, "jobs", ["Job", "Payload", "Attempts used", ""], h("tbody", {}, rows));
+    const jobs = (label, rows, ...more) => table(label, "jobs", ["Job", "Payload", "Attempts used", ...more, ""], h("tbody", {}, rows));
+    const cancelling = (job) => writes(job) && button("Cancel …", () => cancel(name, job));
+    const delayedRow = (job) => jobRow(job, cancelling(job), cell("Due in", job.due_in_s === null ? "not known" : seconds(job.due_in_s)));
     const worker = (each) => h("div", { "data-key": each.id }, h("p", {}, `${processOf(each)} uses ${count(each.jobs.length)} of ${counted(each.slots, "slot")}`), jobs(`Jobs of ${processOf(each)}`, each.jobs.map((job) => jobRow(job))));
     return [
       !summary.exists && note("This queue has no keys."),
       queueCard(summary, lengths),
       part("Workers", 0, workers, workers.map(worker)),
-      part("Waiting jobs", summary.counts.waiting, next, jobs("Waiting jobs", next.map((job) => jobRow(job, writes(job) && button("Cancel …", () => cancel(name, job)))))),
+      part("Waiting jobs", summary.counts.waiting, next, jobs("Waiting jobs", next.map((job) => jobRow(job, cancelling(job))))),
+      part("Delayed jobs", summary.counts.delayed, delayed, jobs("Delayed jobs", delayed.map(delayedRow), "Due in")),
       part("Dead letters", summary.counts.failed, failed, [
         failed.length > 1 && failed.every(writes) && actions(button(`Retry these ${failed.length} …`, () => retry(name, failed))),
         failed.map((letter) => letterCard(letter, writes(letter) && button("Retry …", () => retry(name, [letter])))),
@@ -174,8 +196,8 @@ function payloadOf({ value, size: whole }) {
   return [text(toText(start) ?? show(start), "Payload"), whole > start.length && note(`The payload has ${size(whole)}.`)];
 }
 
-const jobRow = (job, action) =>
-  h("tr", { "data-key": job.key }, h("td", { class: "name" }, link(job)), h("td", { class: "content" }, preview(fromBase64(job.value))), cell("Attempts used", count(job.attempts)), h("td", {}, action));
+const jobRow = (job, action, due) =>
+  h("tr", { "data-key": job.key }, h("td", { class: "name" }, link(job)), h("td", { class: "content" }, preview(fromBase64(job.value))), cell("Attempts used", count(job.attempts)), due, h("td", {}, action));
 
 const letterCard = (letter, action) =>
   h(

@@ -63,6 +63,23 @@ def test_an_item_that_is_claimed_or_delayed_in_any_namespace_waits_for_that(
         assert await drain(new.queue(name), call) == [b"delayed", b"claimed"]
 
 
+@pytest.mark.parametrize("call", ["get", "claim"])
+@pytest.mark.parametrize("old_client_has_namespace", [False, True])
+def test_an_item_stays_with_an_old_worker_that_has_come_since_the_scan(
+    world, call, old_client_has_namespace
+):
+    @running(world)
+    async def _(client):
+        views = [(client, b"/shop/q"), (client.namespace("/shop/"), b"q")]
+        (old, old_name), (new, name) = views[::-1] if old_client_has_namespace else views
+        keys = [item_key(old_name) for _ in range(4)]
+        await old.put_many(dict(zip(keys, "abcd", strict=True)))
+        lease = await client.lease(600)
+        assert await take(new.queue(name), call) == b"a"
+        assert await claiming(old, keys[1], lease).commit()
+        assert await drain(new.queue(name), call) == [b"c", b"d"]
+
+
 def test_an_adopted_job_keeps_its_key_and_lease_and_cancel_and_result_take_that_key(world):
     @running(world)
     async def _(client):

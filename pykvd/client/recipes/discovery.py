@@ -1,0 +1,53 @@
+"""Finds queues and schedules, which have no directory, by reading the names of all keys."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from pykvd.client.core import methods
+from pykvd.client.inputs.requests import range_request
+from pykvd.client.services import paging
+from pykvd.client.services.recipe_keys import queue_place
+from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
+from pykvd.common.etcd.queue_keys import FOLDER
+
+if TYPE_CHECKING:
+    import re
+
+    from pykvd.client.core.engine import Engine
+    from pykvd.client.core.steps import Plan
+
+PAGE: Final = 5000
+"""The most keys that one request reads."""
+
+
+class Found(NamedTuple):
+    """The keys or names that a search has found."""
+
+    names: set[bytes]
+    revision: int
+    """A later search with this as its `since` finds all that this one has missed."""
+
+
+def find_keys(engine: Engine, prefix: bytes, pattern: re.Pattern[bytes], since: int) -> Plan[Found]:
+    """Find the keys with a prefix that contain `pattern`, and were put after the revision `since`.
+
+    Of a queue's keys, which may be millions, only the first ones are read.
+    """
+    request = range_request(prefix, prefix=True, keys_only=True, limit=paging.FIRST_PAGE)
+    request.min_mod_revision = since and since + 1
+    found = set[bytes]()
+    revision = 0
+    while request.range_end == FROM_KEY or request.key < request.range_end:
+        page = yield from engine.call(methods.RANGE, request)
+        revision = revision or page.header.revision
+        pairs = page.kvs[:]
+        # Nearly all keys are of no interest, so do as little as possible for each.
+        found.update(filter(pattern.search, [each.key for each in pairs]))
+        if not (page.more and pairs):
+            break
+        paging.advance_page(request, pairs[-paging.FIRST_PAGE :], PAGE)
+        if place := queue_place(pairs[-1].key):
+            request.key = prefix_end(place.queue + FOLDER)
+            request.limit = min(request.limit, paging.FIRST_PAGE * paging.GROWTH)
+    return Found(found, revision)
