@@ -232,11 +232,10 @@ class Export:
         source = self._file.fileno()
         copy = PackedCopy(self._contents.file, source, os.fstat(source).st_size, self._meta)
         with file.open("xb") as target:
-            pacer = Pacer(target.fileno(), target.write)
+            pacer = Pacer(target.fileno())
             for piece in self._pieces_of(copy):
                 before_write(len(piece))
                 pacer.write(piece)
-            target.seek(0)
             target.write(copy.head())
             target.flush()
             sync_file(target.fileno())

@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import os
+import threading
 import time
 from collections.abc import AsyncIterator
 
@@ -168,11 +169,17 @@ async def test_a_password_over_72_bytes_is_refused_and_not_truncated(passwords: 
 
 @pytest.mark.parametrize(("length", "admitted"), [(1, 16_384), (1_000_000, 67)])
 async def test_logins_beyond_the_queue_limit_get_too_many_requests(
-    passwords: Passwords, length: int, admitted: int
+    passwords: Passwords, length: int, admitted: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     name, hashed = "u" * length, await stored(passwords, "secret")
+    # The first check must not end before all have begun, or the others would not have to wait.
+    have_begun = threading.Event()
+    checkpw = bcrypt.checkpw
+    monkeypatch.setattr(bcrypt, "checkpw", lambda *given: have_begun.wait() and checkpw(*given))
     checks = [passwords.check(name, "secret", hashed, 1) for _ in range(admitted + 5)]
-    results = await asyncio.gather(*checks, return_exceptions=True)
+    running = asyncio.gather(*checks, return_exceptions=True)
+    asyncio.get_running_loop().call_soon(have_begun.set)
+    results = await running
     assert results[:admitted] == [True] * admitted
     assert {each.message for each in results[admitted:]} == {"etcdserver: too many requests"}
     assert passwords.computed == 2, "one to make the hash, one for all who log in"
