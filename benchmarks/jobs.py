@@ -1,4 +1,4 @@
-"""Results, named jobs, old items, and the listings of queues and schedules, small and large.
+"""Times results, named jobs, the adoption of old items, and listing queues and schedules.
 
 Each row has an input of `--size` times its own factor, and one a hundred times as large. The
 figures are those of the whole input. CPU time is that of the caller and the member.
@@ -78,7 +78,7 @@ def _other_keys(client: Client, size: int, stack: ExitStack) -> None:
 
 
 async def _done(result: Any) -> Any:
-    """The result of either client's call."""
+    """Await a result of the asyncio client; return one of the blocking client as it is."""
     return await result if inspect.isawaitable(result) else result
 
 
@@ -124,7 +124,7 @@ async def _read_all(client: Any, _size: int) -> None:
 
 
 class _Call(NamedTuple):
-    """A row, and how each caller makes it; one that cannot has nothing."""
+    """One row of results, with its call for each kind of caller that can make that call."""
 
     title: str
     clients: _Calls | None = None
@@ -133,7 +133,7 @@ class _Call(NamedTuple):
 
 
 class _Load(NamedTuple):
-    """An input, whose smaller size is `factor` times `--size`, and the calls that meet it."""
+    """Data to fill the store with, and the calls timed on it; `factor` scales `--size`."""
 
     fill: _Input
     factor: int

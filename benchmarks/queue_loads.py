@@ -133,7 +133,8 @@ def calls_beside(meter: Meter, state: str, others: int) -> Rows:
     with Client(meter.endpoint, timeout=600) as client:
         queue = client.queue("queues/calls")
         if state == "failed":
-            # Failing so many jobs would take minutes. Releases up to 0.15.0 have the second layout.
+            # Write the dead letters directly, because failing so many jobs would take minutes.
+            # Releases up to 0.15.0 use the second form of the key.
             is_new = hasattr(queue, "result")
             key = (
                 "queues/calls#/failed/00000/{:034}" if is_new else "__failed/queues/calls/{:034}/1"

@@ -252,7 +252,7 @@ def failed(session: Session, args: list[str], namespace: str, limit: int) -> Non
 
 
 def _letter_cells(session: Session, named: NamedQueue, letter: DeadLetter) -> list[str]:
-    """Return the cells of `_FAILED` that a dead letter has."""
+    """Return a dead letter's cells for the columns `_FAILED`, without those that it lacks."""
     # Print each key with its namespace, because `del` takes whole keys.
     row = [_quoted(session, named.namespace + letter.key), _shown_value(session, letter.value)]
     texts = [text for text in (letter.error, letter.host) if text is not None]
@@ -349,7 +349,7 @@ def _open(session: Session, args: list[str], namespace: str) -> NamedQueue:
 
 
 def _own_namespace(session: Session, given: str) -> bytes:
-    """The prefix that --namespace adds to the client, which is in the URL's namespace already."""
+    """Return the prefix that --namespace adds to keys; empty if the URL has a namespace already."""
     namespace = os.fsencode(given)
     if namespace and session.namespace and namespace != session.namespace:
         raise BadArgumentsError("--namespace differs from the namespace of the URL")

@@ -33,7 +33,8 @@ HEAD_CHARS = 1000
 BINARY_KEY = "base64:"
 #: Longer keys are written behind a `?`, which YAML needs for keys of more than 1024 characters.
 SIMPLE_KEY_CHARS = 250
-#: The comments around a YAML export. YAML has no end of its own, so a part would look whole.
+#: The comments around a YAML export. YAML has no end marker, so without them a truncated export
+#: would look complete.
 YAML_BEGIN = "# begin of pykvctl export"
 YAML_END = "# end of pykvctl export"
 

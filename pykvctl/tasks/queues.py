@@ -73,13 +73,13 @@ class NamedQueue:
             yield from self.run(pages.next_page())
 
     def own_key(self, key: bytes) -> bytes:
-        """A key that was given with or without the namespace, as the queue knows it."""
+        """Remove the namespace from a key that the user has given with or without it."""
         short = key.removeprefix(self.namespace)
         is_own = short.startswith(self.queue.name) or dead_letters.is_key_of(self.queue, short)
         return short if is_own else key
 
     def note(self, summary: Summary) -> None:
-        """Say on stderr if the queue has no key at all, or leaves a key under its name alone."""
+        """Warn on stderr if the queue has no keys, or ignores a key under `NAME/`."""
         if summary.foreign_key:
             self._session.warn(adoption.foreign_note(self.queue, summary.foreign_key))
         elif not summary.exists:

@@ -72,7 +72,10 @@ def _forget_if_replaced(sock: "socket") -> None:
 
 @atexit.register
 def _forget_replaced() -> None:
-    """While Python exits, it closes the sockets that are left before it flushes some files."""
+    """At exit, detach the kept sockets whose descriptor numbers now belong to other files.
+
+    Python closes the remaining sockets before it flushes some files, which would lose their data.
+    """
     for sock in _kept.values():
         _forget_if_replaced(sock)
 

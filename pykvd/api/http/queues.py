@@ -85,7 +85,10 @@ def _encode(value: bytes | datetime) -> str | float:
 def _search(
     find: Callable[[Engine, bytes, int], Plan[Found]], engine: Engine, prefix: bytes, since: int = 0
 ) -> Plan[Fields]:
-    """Find names. The page passes each `revision` as the next `since`, and so gets only changes."""
+    """Find the names of queues or schedules whose keys were put after the revision `since`.
+
+    The page passes each response's `revision` as its next `since`, and so gets only new names.
+    """
     found = yield from find(engine, prefix, since)
     return {"names": sorted(found.names), "revision": str(found.revision)}
 

@@ -1,4 +1,4 @@
-"""The slots of `work` for asyncio: each job runs in a task of its own."""
+"""Runs the handlers of `work` for asyncio: each job in a task of its own."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from pykvd.client.queues.worker import Run, Worker
 
 UNWINDING_S: Final = 0.5
-"""Seconds that `work` waits in the end for handlers that their `job_timeout` has cancelled."""
+"""Seconds that `work`, before it returns, waits for handlers cancelled by `job_timeout`."""
 
 
 async def work(
@@ -37,7 +37,8 @@ async def work(
     except GeneratorExit:
         raise
     except BaseException as failure:
-        # A cancelled handler keeps its job until it has unwound.
+        # Wait for the cancelled handlers before giving up their jobs, so that no other worker gets
+        # a job while its handler still cleans up.
         worker.fail(failure)
         try:
             await slots.cancel()
@@ -69,7 +70,7 @@ class _Slots:
         create = asyncio.get_running_loop().create_task
         for run in runs:
             self._tasks[run] = task = create(self._call(run), context=self._context.copy())
-            if task.done():  # the program's task factory is eager
+            if task.done():  # with an eager task factory, the handler may have ended already
                 del self._tasks[run]
 
     def abandon(self, run: Run[Lease]) -> None:
@@ -99,7 +100,7 @@ class _Slots:
         except GeneratorExit:
             raise
         except BaseException as error:
-            # A child that the handler has forked must leave the job to its parent.
+            # If the handler has forked and this is the child, report nothing: the parent does.
             if self._owner.inherited:
                 raise
             failure = error

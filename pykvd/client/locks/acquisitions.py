@@ -61,7 +61,7 @@ class BaseAcquisition(OwningProcess, Generic[R]):
         super().__init__()
         self.recipe = recipe
         self.ends_with_lease = ends_with_lease
-        """Whether `recipe.abandon` undoes everything, at whichever line a plan was interrupted."""
+        """Whether revoking the lease undoes the recipe, at whichever line it was interrupted."""
         self.owner = weakref.ref(self.caller())
         self.delegated = self.is_delegated()
         self.abandoned = self.in_block = self.waiting = False
@@ -88,7 +88,7 @@ class BaseAcquisition(OwningProcess, Generic[R]):
 
     @staticmethod
     def tenure_of_call() -> tenures.Tenure:
-        """Return a tenure (see `tenures`) in the context of the calling thread or task."""
+        """Add a `Tenure` for this call to the `contextvars` of the calling thread or task."""
         return tenures.begin()
 
     def was_held_at_call(self) -> bool:

@@ -125,9 +125,9 @@ class ContenderKey:
         return done
 
     def enter_with_lease(self, session: Session[Any], deadline: float | None) -> Plan[bool | None]:
-        """Create the key and, as the session's own, its lease in one write.
+        """Create the contender's key and grant the session's lease, both in one write.
 
-        Returns whether the key is the only one below the name; None if no such write is possible.
+        Returns whether the key is the only one below the name; None if one write cannot do both.
         """
         request = rpc.TxnRequest()
         put_request = request.success.add().request_put

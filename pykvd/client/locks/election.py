@@ -70,7 +70,8 @@ class Candidacy(Generic[L]):
             raise
         except BaseException as failure:
             yield from self.abandon(failure, deadline)
-            # Without a deadline, a TimeoutError can only be a signal handler's.
+            # Without a deadline nothing here times out, so a TimeoutError comes from a signal
+            # handler of the program, and must reach the caller.
             if type(failure) is TimeoutError and deadline is not None:
                 return False
             if isinstance(failure, errors.StoreRolledBack):
@@ -158,7 +159,7 @@ class Candidacy(Generic[L]):
         )
 
     def _enter(self, value: bytes, deadline: float | None) -> Plan[ContenderKey]:
-        """Create the candidate's key under a lease that exists, or is granted by itself."""
+        """Create the candidate's key, under a given lease or one granted by a separate call."""
         entry = self._new_entry(value, (yield from self.session.begin(deadline)).id)
         try:
             yield from entry.enter_after_others(self.line, deadline)

@@ -36,7 +36,7 @@ class KeyWatch(Generic[L]):
         self._created = entry.revision
         self._deleted = self._stopped = False
         self._stopping: Signal | None = None
-        """Ends the pause after a failure; made only then, since most locks never need it."""
+        """Set by `stop` to cut short the pause after a failure; created at the first failure."""
         self._watcher: Watcher | None = None
         self.on_stop: Callable[[], object] | None = None
         """Called by `stop`; a caller that starts `watch` by a timer cancels the timer here."""

@@ -133,13 +133,13 @@ def _former_lease(pair: KeyValue) -> int:
 
 
 class Entry(Protocol):
-    """The key with which a contender stands in the line."""
+    """The key of a contender that waits for a lock, semaphore or election."""
 
     revision: int
     """The revision that created the key."""
 
     def is_same(self, pair: KeyValue) -> bool:
-        """Whether a read has found this key, and no later one of its name."""
+        """Whether `pair` is this very key, and not a later key with the same name."""
 
     def check(self, deadline: float | None) -> Plan[None]:
         """Raise SessionExpired if the key no longer exists."""
@@ -204,7 +204,7 @@ class Line:
             yield from self.behind({kv.key for kv in found}, found.revision, deadline, poll_at)
 
     def ahead(self, entry: Entry, deadline: float | None) -> Plan[RangeResult | None]:
-        """Return the contenders that block `entry` until one of them leaves; None if it holds.
+        """Return the contenders that `entry` must wait for; None if it holds the lock.
 
         Raises:
             SessionExpired: none is ahead, but the contender's own key is gone.

@@ -90,7 +90,8 @@ class Mutex(Generic[L]):
             raise
         except BaseException as failure:
             yield from self._give_up(entry, failure, deadline)
-            # Without a deadline, a TimeoutError can only be a signal handler's.
+            # Without a deadline nothing here times out, so a TimeoutError comes from a signal
+            # handler of the program, and must reach the caller.
             if type(failure) is TimeoutError and deadline is not None:
                 return False
             if isinstance(failure, errors.StoreRolledBack):

@@ -14,11 +14,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 _tenures: ContextVar[tuple[Tenure, ...]] = ContextVar("pykvd_tenures", default=())
-#: The length of `_tenures` at which `begin` next checks all of them.
+#: The length of `_tenures` at which `begin` next checks every tenure for having ended.
 _full_check_at: ContextVar[int] = ContextVar("pykvd_tenures_checked", default=0)
-#: `begin` drops the ended tenures among this many latest ones. It checks all only when their number
-#: has doubled, or a program with many locks would pay for each of them at every acquisition.
-#: An ended tenure that stays longer makes a guard stricter, never laxer.
+#: `begin` usually checks only this many of the latest tenures, and drops those that have ended. It
+#: checks all of them only when their number has doubled; otherwise each acquisition would take time
+#: in proportion to the locks held. Keeping an ended tenure for longer is safe: it can only make a
+#: `held()` guard stricter.
 _CHECKED: Final = 16
 
 

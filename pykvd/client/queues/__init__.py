@@ -1,8 +1,8 @@
 """Job queues, as plans that both clients run.
 
 All keys of the queue NAME lie under `NAME#/`; `layout` lists them. A job's payload stays in
-`job/ID`. Its state is the place of one small key, its *marker*, and each change of state is one
-transaction that moves the marker:
+`job/ID`. Its state is shown by the folder that holds one small key, the job's *marker*. Each change
+of state is one transaction that moves the marker, by deleting it and putting it elsewhere:
 
 | from    | event                                 | to                   | module         |
 | ------- | ------------------------------------- | -------------------- | -------------- |

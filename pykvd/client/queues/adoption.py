@@ -71,7 +71,7 @@ PERMISSIONS_S: Final = 60.0
 SHORT_SCAN: Final = 200
 """A scan that reads at most this many keys is repeated whenever a worker surveys the queue."""
 SCAN_REST: Final = 20
-"""The pause after a longer scan, as a multiple of its duration."""
+"""After a scan of more than SHORT_SCAN keys, the next waits this many times its duration."""
 AT_ONCE: Final = 16
 """The most items that one Txn adopts."""
 BYTES_AT_ONCE: Final = 512 << 10
@@ -101,7 +101,7 @@ class Scan(NamedTuple):
     items: list[Item]
     """The keys that the queue adopts, in the order in which workers get them."""
     foreign_key: bytes | None
-    """The first key that is left alone, although it may be meant as a job."""
+    """The first key that the queue does not adopt, although a user may have meant it as a job."""
     size: int
     """The number of keys that were read."""
 
@@ -189,7 +189,7 @@ def is_old_key(queue: Queue, key: bytes) -> bool:
 
 
 def queue_name(key: bytes) -> bytes | None:
-    """The name of the queue of which a key is an item or an old dead letter; else None."""
+    """Return the name of the queue to which an item or old dead letter belongs; else None."""
     namespace, is_failed, rest = key.partition(FAILED)
     if CLAIMS in key or DELAYS in key or _ERRORS in key:
         return None
@@ -200,7 +200,7 @@ def queue_name(key: bytes) -> bytes | None:
 
 
 def foreign_note(queue: Queue, key: bytes) -> str:
-    """The warning of a key under `NAME/` that the queue leaves alone."""
+    """Return the warning that the queue ignores this key under `NAME/`."""
     if FOLDER in key[len(queue.name) :]:
         return f"the queue {quoted(queue.name)} leaves {quoted(key)} alone, as it contains '#/'"
     return (
@@ -217,7 +217,7 @@ def _priority(queue: Queue, item: bytes) -> int:
 
 
 def _made_id(item: bytes) -> bytes | None:
-    """The ID of the job for an ITEM that a queue has made."""
+    """The job ID for an ITEM whose name a queue generated; None if the user chose the name."""
     found = _MADE_ITEM.fullmatch(item)
     return (found["ranked"] or FIRST_PRIORITY + found["plain"]) if found else None
 
@@ -261,7 +261,7 @@ def id_of(queue: Queue, key: bytes) -> Plan[bytes | None]:
 def _namespaces(
     queue: Queue, *, writes: bool, deadline: float | None = None
 ) -> Plan[list[bytes] | None]:
-    """The namespaces whose helper keys the user may use; None if it may not use `NAME/`."""
+    """Return the namespaces whose helper keys the user may access; None if `NAME/` is forbidden."""
     engine = queue.engine
     known = _known_of(queue).namespaces
     if writes not in known or engine.clock() >= known[writes][1]:
@@ -371,7 +371,7 @@ def _scan_items(queue: Queue, revision: int) -> Plan[tuple[list[KeyValue], bytes
 
 
 def scan(queue: Queue, revision: int = 0, *, writes: bool = False) -> Plan[Scan]:
-    """Read all items and their states; none if the user may not."""
+    """Read all items and their states; the result is empty if the user may not read them."""
     if (namespaces := (yield from _namespaces(queue, writes=writes))) is None:
         return NO_ITEMS
     try:
@@ -418,7 +418,7 @@ class _Adoption(NamedTuple):
     job_id: bytes
     record: Record
     removal: Draft
-    """Deletes the item and its counters, if nothing has happened to it."""
+    """The Txn that deletes the item and its counters, unless they changed since they were read."""
     is_name_used: bool
     """Whether the queue already has a job with the item's name."""
 
@@ -463,7 +463,7 @@ class OldItems:
                 jobs_logger().warning("%s", foreign_note(self._queue, found.foreign_key))
 
     def first_priority(self) -> bytes | None:
-        """The priority of the first waiting item, as IDs begin with it; None if there is none."""
+        """The first waiting item's priority, as the prefix of a job ID; None if no item waits."""
         queue = self._queue
         try:
             item = _item_of(queue, self._known.waiting[0])
@@ -662,7 +662,7 @@ def cancel(queue: Queue, key: bytes) -> Plan[bool]:
     if found and not _is_adoptable(queue, found[0]):
         raise ValueError(f"key: {foreign_note(queue, key)}")
     if not found and _made_id(item):
-        # An interrupted `get` has put its item back under such a key.
+        # If an old release's `get` was interrupted, it put the item back as `KEY/at-...`.
         (found,) = yield from queue.read(get(key + b"/at-", prefix=True, limit=1))
     if not found:
         letters = yield from _dead_letters_of(queue, item)

@@ -1,4 +1,4 @@
-"""`claim`: a worker with one slot, which lives for one job."""
+"""The logic of `Queue.claim`: a worker that registers, takes one job, and leaves again."""
 
 from __future__ import annotations
 
@@ -39,16 +39,16 @@ class Claim(Generic[L]):
         self._policy = policy
         self._worker: Registration[L] | None = None
         self._marker: Marker | None = None
-        """The job's marker, until its release begins."""
+        """The claimed job's marker; None once the job's release has begun."""
         self._marker_key = self.key = b""
         self.name: bytes | None = None
         self.attempt = 0
         self.acquired = False
         """Whether the `with` block has begun and not ended, even if the job was given back."""
         self.has_begun = False
-        """Whether the block has got the job, which has then used an attempt."""
+        """Whether the block has received the job, so that abandoning it uses up an attempt."""
         self.was_lost = False
-        """Whether the ending has found that the claim had been lost."""
+        """Whether the release found that the claim had already been lost."""
 
     @property
     def has_job(self) -> bool:
@@ -70,6 +70,7 @@ class Claim(Generic[L]):
         except GeneratorExit:
             raise
         except BaseException as failure:
+            # A job may have been taken before the error or interrupt, and must not stay claimed.
             yield from self._give_up(failure, deadline)
             raise
         self._marker = marker = job.marker
@@ -139,7 +140,7 @@ class Claim(Generic[L]):
         return self._release(endings.given_back(self._marker))
 
     def abandon(self) -> Plan[None]:
-        """Give up the claim without an ending. A job whose block has begun has used its attempt."""
+        """Give up the claim without an outcome; if the block had begun, that uses an attempt."""
         self.acquired = False
         return self._give_up(None, None)
 
@@ -153,6 +154,7 @@ class Claim(Generic[L]):
         except GeneratorExit:
             raise
         except BaseException as failure:
+            # The ending may not be stored, so end the lease: other workers then get the job.
             yield from self._give_up(failure, None)
             raise
         if not isinstance(ending, endings.Success):
@@ -172,7 +174,8 @@ class Claim(Generic[L]):
             self.was_lost |= not (registered or doubts)
         outcomes = yield from endings.store(queue, [ending])
         _raise_refusal(outcomes)
-        # After a lost response, it may be our own first attempt that has moved the marker.
+        # If a response was lost (`doubts`), a missing marker proves no loss: the earlier write of
+        # this call may have moved it.
         self.was_lost |= not (outcomes[0] or doubts)
         with contextlib.suppress(errors.EtcdError):
             yield from worker.leave()

@@ -35,7 +35,7 @@ class Report(NamedTuple):
 
 
 NO_REPORT: Final = Report("the last attempt has reported no error; its worker may have died")
-"""The report of a job that a worker takes with its attempts used up."""
+"""The report for a job whose attempts were all used up without a failure being stored."""
 
 
 def report_of(failure: BaseException | None) -> Report:
@@ -44,7 +44,7 @@ def report_of(failure: BaseException | None) -> Report:
         return Report()
     text = without_secrets("".join(traceback.format_exception(failure)))
     if len(text) > TRACEBACK_MAX:
-        # The first cause stands at the beginning, and the exception itself at the end.
+        # Cut the middle: a traceback begins with the root cause and ends with the exception.
         gap = "\n[...]\n"
         half = (TRACEBACK_MAX - len(gap)) // 2
         text = text[:half] + gap + text[-half:]
@@ -70,7 +70,7 @@ def decode(pair: KeyValue) -> DeadLetter:
 
 
 class Pages:
-    """Reads a queue's dead letters in pages, without those that come after the first page."""
+    """Reads a queue's dead letters in pages, skipping jobs that fail after the read began."""
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
@@ -90,7 +90,7 @@ class Pages:
         if self._old.has_more:
             letters = yield from self._old.next_page()
         else:
-            # Each page is read at the newest revision, because the first may be compacted by now.
+            # Read at the newest revision, because that of the first page may be compacted by now.
             (page,) = yield from self._queue.read(self._request)
             self.has_more = page.more and bool(page.kvs)
             if self.has_more:
@@ -109,7 +109,7 @@ def read(queue: Queue, limit: int) -> Plan[list[DeadLetter]]:
 
 
 def put_back(queue: Queue, letter: object) -> Plan[bool]:
-    """As `retry`, for what `read` has returned; raises TypeError or ValueError."""
+    """Call `retry` for a dead letter that `read` returned; raises TypeError or ValueError."""
     if not isinstance(letter, KeyValue):
         raise TypeError(f"item: expected one of failed(), got {type(letter).__name__}")
     if not is_key_of(queue, letter.key):
@@ -123,7 +123,7 @@ def is_key_of(queue: Queue, key: bytes) -> bool:
 
 
 def retry(queue: Queue, key: bytes, payload: bytes | None = None) -> Plan[bool]:
-    """Make a dead letter a new job, behind those of its priority, and with another `payload`.
+    """Make a dead letter a new job, last in its priority; `payload` replaces its value if given.
 
     Returns False, and changes nothing, if the dead letter is gone or a newer job has its name.
     """

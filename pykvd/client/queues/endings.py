@@ -1,7 +1,8 @@
-"""Ends the run of a job: by success, by another attempt, or by a dead letter.
+"""Stores the *ending* of an attempt: the job succeeds, waits again, or becomes a dead letter.
 
-Each ending compares the run marker's revision. For a named job it also compares the name's key,
-which each put writes: a name that is newer than the marker means that the job must run again.
+Each ending applies only if the job's marker under `run/` is unchanged. For a named job it also
+compares the key `name/NAME`, which each put writes: if that key is newer than the marker, the job
+was put again while it ran, and must run once more.
 """
 
 from __future__ import annotations
@@ -53,11 +54,11 @@ class Failure(NamedTuple):
 
 Ending = Success | Requeue | Failure
 POSTPONEMENT: Final = 60
-"""Seconds for which a job is delayed if its dead letter does not fit."""
+"""Seconds for which a failed job is delayed if the store has no room for its dead letter."""
 
 
 def given_back(marker: Marker, delay: float = 0) -> Requeue:
-    """The ending that uses no attempt."""
+    """Return the ending that makes a job wait again without counting an attempt."""
     return Requeue(marker, marker.record, delay)
 
 
@@ -75,7 +76,7 @@ class RetryPolicy:
         self.has_delay = bool(self._delay)
 
     def attempt_of(self, record: Record) -> int:
-        """The number of the attempt that a job's run is, from 1."""
+        """The number of the attempt that a job with this record is about to start, from 1."""
         return record.attempts + 1 + (0 if self.attempts else record.unlimited)
 
     def is_used_up(self, attempts: int) -> bool:
@@ -143,7 +144,7 @@ def transaction(queue: Queue, ending: Success | Requeue, deadline: float | None)
 def store(
     queue: Queue, endings: Sequence[Ending], deadline: float | None = None
 ) -> Plan[list[bool | Exception]]:
-    """Store endings; return for each whether its job was still running, or why it does not fit.
+    """Store endings; return for each whether it applied, or the error if it was too large.
 
     Storing an ending a second time does nothing, and gives False.
     """
@@ -193,7 +194,8 @@ def _fail(queue: Queue, ending: Failure, deadline: float | None) -> Plan[bool | 
             if outcome and job:
                 jobs_logger().warning("the job %s is now a dead letter", key)
             return outcome
-    # The job must not block the queue, so it is delayed. Its next taker tries again.
+    # Delay the job, so that it does not block the queue. The worker that takes it next tries again
+    # to store the dead letter.
     jobs_logger().warning("the dead letter of %s does not fit: %s", key, str(outcome))
     counted = marker.record._replace(attempts=marker.record.attempts + 1)
     postponing = yield from transaction(queue, Requeue(marker, counted, POSTPONEMENT), deadline)
@@ -201,7 +203,7 @@ def _fail(queue: Queue, ending: Failure, deadline: float | None) -> Plan[bool | 
 
 
 def _after_refusal(queue: Queue, ending: Ending, deadline: float | None) -> Plan[bool | Exception]:
-    """End a run whose name was put again, or whose marker another worker has moved."""
+    """Handle an ending whose Txn failed: the job was put again, or its marker was moved."""
     marker = ending.marker
     while name := marker.record.name:
         delay_key = queue.keys.delay + marker.job_id

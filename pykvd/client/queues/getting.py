@@ -1,4 +1,4 @@
-"""`get`, which deletes a job as it takes it. If the caller gives up, the job goes back."""
+"""The logic of `Queue.get`, which deletes a job as it takes it, and restores it if interrupted."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def _remove(queue: Queue, search: Search, deadline: float | None) -> Plan[bytes 
             return None
         job = removed[0]
         if freeing := removal.freeing_name(queue, job.marker):
-            with contextlib.suppress(errors.EtcdError):  # a name without a job is free too
+            with contextlib.suppress(errors.EtcdError):  # a leftover name key does no harm
                 yield from queue.commit_move(Draft().then(*freeing), deadline)
         return job.payload
 
@@ -53,7 +53,7 @@ def _remove(queue: Queue, search: Search, deadline: float | None) -> Plan[bytes 
 
 
 def _give_back(queue: Queue, removed: list[Taken], timeout: float) -> Plan[None]:
-    """Undo a `get` whose caller has given up. The full `UNDO_TIMEOUT` means that nobody waits."""
+    """Put back the job of an abandoned `get`; with the full UNDO_TIMEOUT, no caller is waiting."""
     if removed and timeout >= UNDO_TIMEOUT:
         yield from _restore(queue, removed.pop())
     elif removed:

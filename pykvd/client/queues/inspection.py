@@ -35,14 +35,14 @@ T = TypeVar("T")
 FIRST_JOBS: Final = 16
 """How many ready jobs of each priority are read to find the queue's oldest one."""
 PRIORITIES_MAX: Final = 100
-"""The most priorities for which that is done."""
-# A quick test that most other keys fail: the marks of a queue's folder, an old dead letter or item.
+"""The most priorities that are searched for the queue's oldest ready job."""
+# A quick filter: a queue's key contains `#/`, `__failed/`, or the 34 digits of an old item.
 _MAY_BE_OF_QUEUE: Final = re.compile(rb"%b|%b|/\d{34}" % (FOLDER, FAILED))
 
 
 @dataclass(frozen=True)
 class Summary:
-    """A queue in one line."""
+    """The figures of one queue, as `pykvctl queue list` shows them in a line."""
 
     name: bytes
     counts: QueueCounts
@@ -70,7 +70,7 @@ class JobInfo:
 
 @dataclass(frozen=True)
 class WorkerInfo:
-    """A call of `work`, or the block of a `claim`."""
+    """A live worker, which is a call of `work` or a `claim` block, and its running jobs."""
 
     id: str
     host: str
@@ -181,7 +181,7 @@ def _state(queue: Queue) -> Plan[_State]:
     abandoned = yield from upkeep.abandoned(queue, seen, None, revision)
     claimed = seen.running.count - len(abandoned)
     delayed = seen.delayed.count
-    # A job without a marker waits too, since the next idle worker makes it ready.
+    # Count a job without a marker as waiting, since the next idle worker makes it ready.
     marked = seen.ready.count + seen.due.count + len(abandoned)
     waiting = max(marked, seen.jobs.count - claimed - delayed)
     total = QueueCounts(waiting, claimed, delayed, failed.count)

@@ -13,8 +13,8 @@
 | `result/ID`        | what the handler has returned, with a time to live             |
 
 An ID is a priority in five digits, a slash, a TIME, and 15 random digits. A TIME is 19 digits of
-Unix nanoseconds. Workers of 0.15.0 skip keys that end in 34 digits, if their queue's name is a
-prefix of this one's.
+Unix nanoseconds. So an ID ends in 34 digits. Workers of 0.15.0 skip such keys in nested folders,
+which keeps an old worker of the queue `a` from taking the keys of the queue `a/b` as jobs.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Keys:
         self.result = base + b"result/"
 
     def due_at(self, time: int, job_id: bytes = b"") -> bytes:
-        """The marker of a job that is delayed until `time`."""
+        """The key of the marker of a job that is delayed until `time`."""
         return b"%b%b/%b" % (self.due, time_text(time), job_id)
 
     def run_of(self, worker_key: bytes) -> bytes:
@@ -83,10 +83,10 @@ class Record(NamedTuple):
     attempts: int = 0
     """The attempts that are used up, without the one that is running."""
     unlimited: int = 0
-    """Failures under claims without `attempts`. These do not use up a later worker's limit."""
+    """Failures in `claim` blocks without a limit of `attempts`; they count against no limit."""
     name: bytes | None = None
     old_key: bytes | None = None
-    """The key that an adopted job had before, without the queue's name."""
+    """For a job adopted from the layout of 0.15.0, its old key without the prefix `NAME/`."""
     since: int = 0
     """When the job became ready, if that is not the time in its ID."""
 
@@ -118,7 +118,7 @@ class Marker(NamedTuple):
     key: bytes
     job_id: bytes
     revision: int
-    """The revision that wrote the marker."""
+    """The marker's `mod_revision`, which each move of the marker compares."""
     record: Record
 
 
@@ -160,7 +160,7 @@ def bytes_in(fields: dict[str, object], name: str) -> bytes | None:
 
 
 def time_text(time: int) -> bytes:
-    """A TIME, as keys have it."""
+    """Format Unix nanoseconds as the 19 digits of a TIME."""
     return b"%0*d" % (_TIME_DIGITS, min(time, 10**_TIME_DIGITS - 1))
 
 

@@ -191,12 +191,12 @@ class Producer:
 def holder_of(
     queue: Queue, name: bytes, deadline: float | None
 ) -> Plan[tuple[bytes | None, Draft]]:
-    """Return the ID of the job with a name, or None; and a Txn that compares the name as free."""
+    """Return the ID of the job with this name, if any, and a Txn that needs the name to be free."""
     key = queue.keys.name + name
     (found,) = yield from queue.read(get(key), deadline=deadline)
     is_free = Draft().when(mod_revision(key) == (found[0].mod_revision if found else 0))
     if found:
-        # A name outlives its job if somebody has deleted the job's key.
+        # The name's key may be stale: a user can delete a job's key and leave the name behind.
         job_key = queue.keys.job + found[0].value
         (job,) = yield from queue.read(get(job_key, keys_only=True), deadline=deadline)
         if job:

@@ -1,4 +1,4 @@
-"""One queue as a client sees it, and the requests that all its operations are made of."""
+"""A client's handle on one queue, with the reads and writes that the other modules build on."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ T = TypeVar("T")
 PAGE: Final = 1000
 """The most keys that a scan reads at once."""
 MOVES_AT_ONCE: Final = 64
-"""Moves in one write. That leaves each of them half of etcd's default `--max-txn-ops`."""
+"""The most moves in one write: half of etcd's default `--max-txn-ops`.
+
+etcd gives each nested Txn only what the outer one leaves of that limit.
+"""
 FIRST_PRIORITY: Final = priority_text(0)
 """The priority of all jobs in a queue without priorities."""
 
@@ -50,14 +53,14 @@ class Hints:
     upkeep_at: float = -math.inf
     """When a busy caller next surveys the queue (see `search`), by the client's clock."""
     contention: int = 0
-    """With plain Txns: rises when another worker was faster, and falls with each success."""
+    """Rises when a plain Txn loses a job to another worker, and falls with each success."""
     write_seconds: float = 0.0
-    """How long the last of those Txns took."""
+    """The duration of the last plain Txn that took jobs; it scales the pause after a conflict."""
 
 
 @lru_cache(maxsize=1024)
 def _hints(_client: object, _base: bytes) -> Hints:
-    """Keep the hints apart from `Queue`, because programs often make a new queue object."""
+    """Return a queue's shared hints, which outlive the `Queue` objects that programs recreate."""
     return Hints()
 
 
@@ -68,8 +71,9 @@ class Queue:
         self, engine: Engine, name: bytes, *, has_priorities: bool = False, inbox: bool = False
     ) -> None:
         self.engine = engine
-        # The names "a/" and "a" have the same keys in both kinds of queue, because pykvctl does not
-        # know the kind. A priority queue keeps the slash in `name`, since its old items have it.
+        # "a/" and "a" name the same keys, with or without priorities, because pykvctl cannot know
+        # which kind a queue is. A priority queue keeps the slash in `name` only to find its items
+        # of 0.15.0, whose keys contain it.
         self.keys = Keys(name.removesuffix(b"/"))
         self.name = name if has_priorities else name.removesuffix(b"/")
         self.has_priorities = has_priorities
@@ -86,12 +90,12 @@ class Queue:
         return self.engine.writers.level >= Level.V0_16
 
     def key_of(self, marker: Marker) -> bytes:
-        """The key by which programs know a job."""
+        """The job's key as `put` returned it; for an adopted job that is its old key."""
         old_key = marker.record.old_key
         return self.name + b"/" + old_key if old_key else self.keys.job + marker.job_id
 
     def explained(self, plan: Plan[T]) -> Plan[T]:
-        """Run `plan`; if it raises PermissionDenied, add the prefix that the user needs."""
+        """Run `plan`, and add the queue's prefix as a hint to a PermissionDenied that it raises."""
         try:
             return (yield from plan)
         except errors.PermissionDenied as error:
@@ -106,7 +110,7 @@ class Queue:
         return int(seconds * NANOSECONDS)
 
     def due_after(self, delay: float, deadline: float | None = None) -> Plan[int]:
-        """The time at which a delay ends that begins now; 0 if there is no delay."""
+        """The Unix time in nanoseconds `delay` seconds from now; 0 if there is no delay."""
         if not delay:
             return 0
         self.hints.upkeep_at = -math.inf

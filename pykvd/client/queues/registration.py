@@ -1,4 +1,4 @@
-"""A worker's key under its lease, which shows that the worker lives and so keeps its jobs."""
+"""A worker's key and lease. While the key exists, other workers leave the worker's jobs alone."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Registration(Generic[L]):
         self.may_exist = False
         """Whether a write of the worker's key was sent, and the worker has not left since."""
         self._writer: WriteIdentity | None = None
-        """The identity of a joining write without a response, which may still arrive."""
+        """The identity of the write that creates the worker's key, while its outcome is unknown."""
 
     @property
     def is_kept(self) -> bool:
@@ -133,9 +133,9 @@ class Registration(Generic[L]):
         return response
 
     def give_back_others(self, running: Container[bytes], deadline: float | None) -> Plan[bool]:
-        """Give back the worker's markers whose keys are not `running`; False if there are none.
+        """Give back this worker's jobs whose markers are not in `running`; False if there are none.
 
-        They come from a write whose response was lost, or from a tool such as `undo`.
+        Such markers are left by a take whose response was lost, or by a tool such as `undo`.
         """
         found = yield from self._queue.scan(self.run, deadline=deadline)
         others = [self._queue.keys.marker(each) for each in found if each.key not in running]
@@ -143,7 +143,7 @@ class Registration(Generic[L]):
         return True in stored
 
     def note_left(self, deadline: float | None = None) -> Plan[None]:
-        """After a write that has deleted the worker's key: end its lease, if servers do not."""
+        """Call after deleting the worker's key; revokes its lease unless the servers do that."""
         self.may_exist = False
         self.session.emptied()
         yield from self.session.end_quietly(deadline)
@@ -151,7 +151,8 @@ class Registration(Generic[L]):
     def leave(self, running: Container[bytes] = (), deadline: float | None = None) -> Plan[None]:
         """Give back the jobs that are not `running`, and end the lease.
 
-        The running jobs are then those of a dead worker. Errors leave the lease to expire.
+        Other workers then treat the `running` jobs as those of a dead worker. After an error the
+        lease is left to expire.
         """
         if not self.may_exist:
             return
@@ -192,7 +193,7 @@ def _description(host: str, pid: int, slots: int) -> bytes:
 def write(
     engine: Engine, request: rpc.TxnRequest, take: Take | None, timeout: float | None
 ) -> Plan[rpc.TxnResponse]:
-    """Send a Txn that takes jobs, and so may use the spare room of a full store."""
+    """Send a Txn that takes jobs; it may slightly exceed the quota of a full store."""
     if take is None:
         return expiring.write(engine, methods.TXN, request, timeout, spare_room=True)
     extension = Extension(WriteRequest(spare_room=True, take=take))

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class _Found(NamedTuple):
-    """Where a job is, and the Txn that removes it if it is still there."""
+    """A job's present state, and the Txn that removes the job if that state is unchanged."""
 
     exists: bool
     is_waiting: bool
@@ -58,7 +58,8 @@ def _cancel(queue: Queue, key: bytes) -> Plan[bool]:
             return was_waiting
     while True:
         found = yield from _find(queue, job_id, deadline)
-        # This write is not retried blindly: a second attempt would find the job gone.
+        # Use `commit`, which does not resend a write with an unknown outcome to etcd: the second
+        # attempt would find the job gone, and report a wrong state.
         if (yield from queue.commit(found.removal, deadline)):
             return found.is_waiting if found.exists else was_waiting
         if queue.engine.clock() >= deadline:
@@ -77,7 +78,7 @@ def remove_finished(
         except (errors.EtcdError, ValueError) as error:
             if not does_not_fit(error):
                 raise
-            return  # without its result the job is not finished, and runs again
+            return  # the result does not fit, so the job stays and runs again
         if not done or done.responses[0]:
             return
 
@@ -96,7 +97,8 @@ def _find(queue: Queue, job_id: bytes, deadline: float | None) -> Plan[_Found]:
             due = get(keys.due_at(layout.time_in(delay[0].value), job_id), revision=job.revision)
             pairs = (yield from queue.read(due, deadline=deadline))[0].kvs
         if job and not pairs:
-            # There are no more run markers than slots, however long the backlog is.
+            # Scanning all running markers is cheap: their number is bounded by the workers'
+            # concurrency, not by the backlog.
             running = yield from queue.scan(keys.run, job.revision, deadline=deadline)
             if pairs := [each for each in running if each.key.endswith(job_id)]:
                 (worker,) = yield from queue.read(
@@ -122,7 +124,8 @@ def clear(queue: Queue) -> Plan[int]:
 
 def _clear(queue: Queue) -> Plan[int]:
     keys = queue.keys
-    # The old items go first, so that none escapes by being adopted between the two steps.
+    # Delete the items of 0.15.0 first. In the other order, an item that a worker adopts between the
+    # two steps would survive.
     count = yield from adoption.clear(queue)
     folders = keys.job, keys.failed, keys.ready, keys.run, keys.due, keys.delay, keys.name
     done = yield from queue.commit(Draft().then(*(delete(each, prefix=True) for each in folders)))

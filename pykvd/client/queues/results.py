@@ -42,7 +42,7 @@ def _decode(stored: bytes) -> bytes | str | None:
 
 
 def wait(queue: Queue, key: bytes, deadline: float | None) -> Plan[bytes | str | None]:
-    """Wait for a job's result; raises JobFailed, JobNotFound, and TimeoutError at the deadline."""
+    """Wait for a job's result; raises JobFailed, JobNotFound, or TimeoutError at the deadline."""
     if not (layout.id_in(key, queue.keys.job) or adoption.is_old_key(queue, key)):
         raise ValueError(f"key: {quoted(key)} is not a job of this queue")
     return queue.explained(_wait(queue, key, deadline))

@@ -38,7 +38,7 @@ T = TypeVar("T")
 BUSY_PAUSE: Final = 0.25
 """Seconds between two surveys of the queue by a client that keeps finding jobs."""
 POLL_PAUSE: Final = 1.0
-"""Seconds between an idle worker's surveys, if no member tells it of dead workers and old items."""
+"""Seconds between an idle worker's surveys if the servers send no wake-ups, as with etcd."""
 IDLE_PAUSE = 3.0
 """Seconds between an idle worker's surveys otherwise; they find jobs if its watch has stalled."""
 DUE_MARGIN: Final = 0.001
@@ -76,7 +76,7 @@ class Search:
 
     @property
     def expects_job(self) -> bool:
-        """Whether there is a reason to try a take."""
+        """Whether a job was ready when last seen, so that a take is worth trying."""
         return self.taker.has_ready or self._old.first_priority() is not None
 
     def is_outdated(self, *, is_busy: bool) -> bool:
@@ -135,9 +135,9 @@ class Search:
         return [Taken(*each) for each in adopted]
 
     def watch(self) -> Watcher:
-        """Open the watch that tells an idle caller of work since the last survey.
+        """Open the watch that wakes an idle caller for jobs that arrive after the last survey.
 
-        A member sends one idle worker an event for each cause. etcd sends every put to all.
+        A pykvd member wakes one idle worker for each job. etcd sends every put to all workers.
         """
         base = self._queue.keys.base
         request = watch_request(base, prefix=True, start_revision=self._revision + 1, skip="delete")
@@ -171,7 +171,7 @@ class Search:
     def first(
         self, attempt: Callable[[], Plan[T | None]], deadline: float | None, *, blocking: bool
     ) -> Plan[T]:
-        """Run `attempt` whenever a job seems free, until it has a result; raises QueueEmpty."""
+        """Call `attempt` whenever a job seems ready, until it returns one; raises QueueEmpty."""
         if not blocking:
             deadline = deadline or self._engine.deadline(None)
         search = partial(self._first, attempt, deadline, blocking=blocking)
@@ -203,8 +203,8 @@ class Search:
         """Wait until a job seems free, or a survey is due; raises QueueEmpty at the deadline."""
         clock = self._engine.clock
         end = deadline or math.inf
-        # QueueEmpty needs a recent response, to tell an empty queue from a silent server. So the
-        # last survey comes shortly before the deadline.
+        # Survey once more shortly before the deadline. QueueEmpty must rest on a recent response,
+        # or an unreachable server would look like an empty queue.
         last = end - POLL_PAUSE if clock() < end - POLL_PAUSE else end
         while not self.expects_job and clock() < (until := min(self.idle_until, last)):
             watcher = self.watcher or self.watch()

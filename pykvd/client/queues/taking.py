@@ -1,7 +1,8 @@
 """The write that deletes a worker's finished jobs and takes the first ready ones.
 
-A member chooses the jobs while it applies a *take* (`protos/writes.proto`). With etcd, a proxy or
-an older cluster, a plain Txn makes the same moves for the ready markers that were read before.
+A pykvd member chooses the jobs itself while it applies a *take* (`protos/writes.proto`). With etcd,
+a proxy or an older cluster, the client first reads the ready markers, and then moves them with a
+*plain Txn*, which uses only etcd's API.
 """
 
 from __future__ import annotations
@@ -30,17 +31,18 @@ if TYPE_CHECKING:
 
 TAKE_MAX: Final = 256
 """The most jobs that one take finishes, and the most that it takes."""
-#: In a plain Txn a finished job needs two operations and a new one three. Three more are for the
-#: nesting, the read of the next markers, and the worker's key.
+#: The most jobs that one plain Txn finishes, and the most that it takes. A finished job needs two
+#: operations and a new one three. Three more are for the nesting, the read of the next markers, and
+#: the worker's key.
 PLAIN_MAX: Final = (MAX_OPS - 3) // 5
 FALLBACKS: Final = 7
-"""Further markers that a plain Txn for one job tries, in case other workers have been faster."""
+"""How many further jobs a plain Txn for one job tries, if other workers took the first."""
 CONTENTION_MAX: Final = 6
 """The limit of `Hints.contention`, and so of the random pause before a plain Txn."""
 
 
 class Taken(NamedTuple):
-    """A job that was taken. After `get`, its marker is the ready marker that was deleted."""
+    """A taken job. For `get`, which keeps no marker, `marker` is the one that it deleted."""
 
     marker: Marker
     payload: bytes
@@ -157,7 +159,7 @@ class Taker:
     def _moving(
         self, worker: Registration[Any] | None, choices: list[list[Marker]], revision: int
     ) -> Operation:
-        """The nested Txn that takes the first choice whose markers are all as at `revision`."""
+        """Build nested Txns that take the first of `choices` that is unchanged since `revision`."""
         keys = self._keys
         following: list[Operation] = []
         for markers in reversed(choices):
@@ -178,7 +180,7 @@ class Taker:
     def _taken(
         self, worker: Registration[Any] | None, choices: list[list[Marker]], done: TxnResult
     ) -> Plan[list[Taken]]:
-        """Pair the markers that a plain Txn has moved with their payloads; drop those without."""
+        """Return the jobs that a plain Txn has taken, and delete markers that have no payload."""
         moved, ready = cast("tuple[TxnResult, RangeResult]", done.responses[:2])
         self._ready = RangeResult(done.revision, ready.kvs, ready.count, ready.more)
         self.saw(done.revision, has_ready=bool(ready))

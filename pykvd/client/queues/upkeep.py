@@ -1,7 +1,8 @@
-"""Frees the jobs that are due, those of dead workers, and those without a marker.
+"""Makes jobs ready again: delayed jobs that are due, jobs of dead workers, and unmarked jobs.
 
-A queue has no process of its own, so whoever looks for work does this. Each move compares what it
-has read, so any number of workers may try at once. A move that finds no room is left for later.
+A queue has no process of its own, so every client that looks for jobs does this upkeep. Each move
+is conditional on what the client has read, so any number of workers may try at once. A move that a
+full store refuses is left for a later survey.
 """
 
 from __future__ import annotations
@@ -32,18 +33,18 @@ DUE_AT_ONCE: Final = 4 * MOVES_AT_ONCE
 
 
 class Survey(NamedTuple):
-    """A queue at one revision. Of the long ranges it has the counts, and the first keys at most."""
+    """A queue's state at one revision; long ranges have only their count, or their first keys."""
 
     now: int
-    """The member's time just before."""
+    """The member's Unix time in nanoseconds, just before the read."""
     began: float
-    """The same moment by the client's clock."""
+    """The client's monotonic clock at the moment `now`."""
     jobs: RangeResult
     ready: RangeResult
     due: RangeResult
     """The delayed jobs whose time has come."""
     delayed: RangeResult
-    """The other delayed jobs."""
+    """The delayed jobs that are not due yet: their count, and the key of the earliest."""
     running: RangeResult
     workers: RangeResult
     others: list[RangeResult]
@@ -65,8 +66,8 @@ class Survey(NamedTuple):
 def survey(queue: Queue, deadline: float | None, *others: Operation) -> Plan[Survey]:
     """As `outline`, but without the markers of deleted jobs; raises Compacted.
 
-    A plain deletion of a job's key leaves its marker until a worker comes to it. Only while there
-    are such markers does this read all keys of the queue.
+    If a user deletes a job's key directly, its marker stays until a worker tries to take it. Only
+    while there are such markers does this function read all keys of the queue.
     """
     seen = yield from outline(queue, deadline, *others)
     if seen.markers <= seen.jobs.count:
@@ -134,7 +135,7 @@ def abandoned(
     for at in range(0, len(reads), MOVES_AT_ONCE):
         for found in (yield from queue.read(*reads[at : at + MOVES_AT_ONCE], deadline=deadline)):
             markers += map(keys.marker, found)
-    # A newer marker may belong to a worker that has come since the survey.
+    # Leave out markers newer than the survey: their worker may have registered since.
     older = (each for each in markers if each.revision <= seen.workers.revision)
     return [each for each in older if each.key not in seen.deleted]
 
@@ -164,7 +165,8 @@ def free_abandoned(
             delay = share * spread(record) if len(markers) > 1 else 0
             counted = record._replace(attempts=record.attempts + 1)
             requeued.append(endings.Requeue(marker, counted, delay))
-    # A worker's key without a lease comes from a tool such as `import`, and would stay for ever.
+    # Delete workers' keys that have no lease. A tool such as `import` wrote them, and they would
+    # never expire.
     copies = [each.key for each in seen.workers if not each.lease]
     dropping = [Draft().when(lease_of(key) == 0).then(delete(key)) for key in copies]
     yield from queue.commit_moves(dropping, deadline)

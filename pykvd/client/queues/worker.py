@@ -1,13 +1,14 @@
-"""`work`: a worker that keeps a number of slots busy with jobs, under one lease.
+"""The logic of `Queue.work`: runs up to `concurrency` jobs at once, all under one lease.
 
-A `Worker` is used by three kinds of thread, or of task:
+A *slot* is the capacity for one running job. Three kinds of threads or tasks share a `Worker`:
 
-- `run` is the only one that talks to the store. It ends finished jobs and takes new ones.
-- The slots call `begin` and `report` around the handler.
-- The caller of `work` calls `expire` and `may_return`. It never waits for a server, so a silent one
-  delays neither a job's timeout nor an idle worker's stop.
+- One executes `run`, and makes all requests. It ends finished jobs and takes new ones.
+- One for each slot calls `begin`, the program's handler, and `report`.
+- The caller of `work` calls `expire` and `may_return`. It never waits for a server, so an
+  unresponsive server delays neither a job's timeout nor an idle worker's stop.
 
-They use no mutex, which an interrupt could leave locked, but only atomic steps of dicts and deques.
+They share state only through atomic operations on dicts and deques, because Ctrl-C could leave a
+mutex locked.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ STOP_POLL: Final = 0.25
 LEAVE_WAIT: Final = 0.5
 """Seconds that a stopped worker without jobs waits for the deletion of its key."""
 CHECK_PAUSE: Final = 3.0
-"""Seconds between two checks for markers of this worker that it does not run."""
+"""Seconds between two checks for jobs that are marked as this worker's but are not running."""
 BACKOFF_MAX: Final = 4.0
 """The most seconds between two tries to reach the store."""
 FULL_DELAY: Final = 10
@@ -76,7 +77,7 @@ class Run(Generic[L]):
 
     @property
     def key(self) -> bytes:
-        """The key by which programs know the job."""
+        """The job's key, as `put` returned it."""
         return self._queue.key_of(self.marker)
 
     def held(self) -> Condition:
@@ -121,27 +122,27 @@ class Worker(Generic[L]):
         self._stop = stop
         self._what = f"the worker of {quoted(queue.name)}"
         self.wake: Signal
-        """Wakes `run`; the slots assign it."""
+        """The event that wakes `run`; the blocking or asyncio `work` sets this attribute."""
 
         # Shared by `run`, the slots, and the caller of `work`.
         self._running: dict[Run[L], float] = {}
-        """The runs in a handler, each with its deadline. Whoever removes one reports its ending."""
+        """Maps each run in a handler to its deadline. The thread that pops a run reports it."""
         self._reports: deque[tuple[Run[L], Ending]] = deque()
         self.error: BaseException | None = None
-        """What `work` raises in the end. Once it is set, no job is taken any more."""
+        """The error that `work` will raise. Once it is set, the worker takes no more jobs."""
         self._is_stopped = self._is_interrupted = False
         self._is_taking = self._is_leaving = self._is_over = False
         self._return_at = math.inf
         self._full_streak = 0
-        """The handlers that have raised NoSpace since the last success."""
+        """How many handlers have raised NoSpace since the last success."""
         self._pause_until = -math.inf
         """No job is taken before this time."""
 
         # Changed only by `run`.
         self.held: dict[Run[L], None] = {}
-        """The runs that have a slot: from their take until their ending is stored."""
+        """The runs that occupy a slot, from their take until their ending is stored."""
         self._finished: list[Run[L]] = []
-        """Successes that the next take deletes."""
+        """Successful runs whose jobs the next take will delete."""
         self._endings: list[tuple[Run[L], Ending]] = []
         """All other endings that are not stored yet."""
         self._worker = Registration(queue, session, self.slots)
@@ -164,12 +165,12 @@ class Worker(Generic[L]):
         return True
 
     def report(self, run: Run[L], returned: object, failure: BaseException | None) -> bool:
-        """Note how a handler has ended; False if its run was over before."""
+        """Record a handler's outcome; False if the run had timed out or was interrupted."""
         if self._running.pop(run, None) is None:
             return False
         try:
             self._end(run, returned, failure)
-        except BaseException as error:  # noqa: BLE001 - as from a log handler; `work` raises it
+        except BaseException as error:  # noqa: BLE001 - a log handler may raise; `work` re-raises
             self.interrupt(error)
         return True
 
@@ -243,7 +244,7 @@ class Worker(Generic[L]):
         self.wake.set()
 
     def may_return(self) -> bool:
-        """Whether `work` returns now. If servers are silent, `run` goes on in the background."""
+        """Whether `work` may return; if no server responds, `run` finishes in the background."""
         if self._is_over:
             return True
         if self._goes_on():
@@ -312,7 +313,7 @@ class Worker(Generic[L]):
             yield from self._sleep()
 
     def _step(self, start: Callable[[list[Run[L]]], None]) -> Plan[None]:
-        """Store what has ended, and fill the free slots."""
+        """Store the endings of finished runs, and take jobs for the free slots."""
         search = self._search
         yield from self._stay_registered()
         while self._reports:
@@ -386,7 +387,8 @@ class Worker(Generic[L]):
                 continue
             del self.held[run]
             if isinstance(outcome, Exception):
-                # The marker stays with this worker, until a later check can give it back.
+                # The marker stays under this worker's prefix. `_stay_registered` gives the job back
+                # at its next check.
                 jobs_logger().warning("cannot end the job %s: %s", quoted(run.key), str(outcome))
             elif not (outcome or self._is_in_doubt):
                 text = "the job %s has lost its claim; another worker may have had it"
@@ -401,7 +403,7 @@ class Worker(Generic[L]):
         try:
             taken = yield from self._search.take(Order(worker, count, ids))
         except errors.NoSpace:
-            while ids:  # deleting needs no room, and makes some
+            while ids:  # the store is full, but deleting finished jobs works and frees space
                 yield from self._search.taker.by_txn(Order(worker, 0, ids))
             raise
         finally:
@@ -428,7 +430,7 @@ class Worker(Generic[L]):
             start(runs)
 
     def _is_drained(self) -> bool:
-        """Whether no job runs, and a survey after the last one has found nothing."""
+        """Whether no job is running, and a survey since the last one ended found none ready."""
         if self.held or self._search.expects_job:
             return False
         if not self._search.is_fresh:
@@ -439,7 +441,7 @@ class Worker(Generic[L]):
         return {run.marker.key for run in self.held}
 
     def _sleep(self) -> Plan[None]:
-        """Wait for a handler's end, for news of the queue, or for the next timer."""
+        """Wait until a handler ends, the watch reports a job, or a periodic check is due."""
         until = self._check_at
         if not self._free_slots():
             self._search.stop_watching()
@@ -455,7 +457,7 @@ class Worker(Generic[L]):
             yield Await(self.wake, until)
 
     def _back_off(self, seconds: float) -> Plan[None]:
-        """Sleep after a failure; less if the worker is stopped meanwhile."""
+        """Sleep after a failure; wake early if the worker is stopped and no handler is running."""
         self._search.stop_watching()
         until = self._clock() + seconds
         with contextlib.suppress(TimeoutError):
@@ -464,7 +466,7 @@ class Worker(Generic[L]):
                 yield Await(self.wake, until)
 
     def _listen(self, watcher: Watcher) -> Plan[None]:
-        """Pass on the events of a watch. After its error, the next survey opens another."""
+        """Forward a watch's events to `run`. If the watch fails, `_sleep` opens a new one."""
         with contextlib.closing(watcher):
             while events := (yield from watcher.fill()):
                 self._events += events
@@ -476,7 +478,7 @@ def _backoff(failures: int) -> float:
 
 
 def _refuse_lazy(returned: object) -> None:
-    """Raise TypeError if a handler has returned work that nobody would run."""
+    """Raise TypeError if a handler returned a coroutine or generator, which would never run."""
     if inspect.iscoroutine(returned):
         returned.close()
     elif not (inspect.isgenerator(returned) or inspect.isasyncgen(returned)):

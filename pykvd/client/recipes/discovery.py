@@ -1,4 +1,4 @@
-"""Finds queues and schedules, which have no directory, by reading the names of all keys."""
+"""Finds queues and schedules by reading the names of all keys, since nothing lists them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Found(NamedTuple):
 
     names: set[bytes]
     revision: int
-    """A later search with this as its `since` finds all that this one has missed."""
+    """The revision to pass as `since` to a later search, which then finds all newer keys."""
 
 
 def find_keys(engine: Engine, prefix: bytes, pattern: re.Pattern[bytes], since: int) -> Plan[Found]:

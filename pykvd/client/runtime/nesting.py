@@ -1,7 +1,8 @@
 """Keeps the calls of a signal handler apart from the call that the handler has interrupted.
 
-Until the handler returns, the interrupted call may hold a connection's lock, or be the one that
-reads the socket or the watch stream for all. So each *depth* has its own connections and streams.
+Until the handler returns, the interrupted call may hold a connection's lock, or be the reader of a
+shared socket or watch stream. A call in the handler that waited for those would deadlock. So calls
+at each *depth*, the number of interrupted calls below them, have their own connections and streams.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ FORMAT: Final = 1
 RECORD: Final = b"/last-run"
 ATTEMPT: Final = b"/last-attempt"
 READS: Final = 3
-"""The length of `Keys.reads`."""
+"""The number of operations that `Keys.reads` returns."""
 NO_REPORT: Final = "the run has not reported its end: it was interrupted, or lost its lock"
 
 

@@ -66,7 +66,8 @@ def find_schedules(engine: Engine, prefix: bytes, since: int = 0) -> Plan[Found]
 
 def describe_schedules(engine: Engine, names: list[bytes]) -> Plan[list[ScheduleStatus]]:
     """Describe those of the names that are schedules', in few requests."""
-    # `Keys` removes one final slash. Add one, so that a name keeps its own.
+    # `Keys` removes one final slash from a name. Append one, so that a name which itself ends with
+    # a slash is not shortened.
     wanted = [Keys(name + b"/") for name in names]
     found = []
 
@@ -79,7 +80,7 @@ def describe_schedules(engine: Engine, names: list[bytes]) -> Plan[list[Schedule
                 if state.exists:
                     found.append(_described(keys.name, state))
 
-    # One of the reads is a range, which has the name twice.
+    # Estimate each schedule's request bytes. One read is a range, whose two ends count as two keys.
     sizes = [(READS + 1) * (len(keys.attempt) + batches.OP_BYTES) for keys in wanted]
     yield from batches.in_batches(engine, sizes, send, lambda max_ops: max_ops // READS)
     return found

@@ -99,8 +99,8 @@ class Claim:
         """Replace the job's value: a later attempt gets this one. The job keeps its attempts.
 
         Returns False, and writes nothing, if the claim is lost, the job is gone, or its name was
-        put again. Raises RuntimeError if the caller has no job, or cannot be told from a late
-        helper of an earlier block, as in `Lock.held`.
+        put again. Raises RuntimeError if the caller has no job, or if it is unclear which of this
+        object's blocks the caller belongs to; see `Lock.held`.
         """
         data = arguments.data("value", value)
         return self._runner.run(self._acquisitions.fenced().recipe.progress(data))

@@ -1,4 +1,4 @@
-"""The slots of `work` with blocking calls: threads, or with one slot the caller's own."""
+"""Runs the handlers of a blocking `work`: in threads, or for one slot in the calling thread."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ def work(runner: Runner, worker: Worker[Lease], handler: Callable[[Run[Lease]], 
             runner.settle(worker.run(slots.start))
 
     try:
-        # The requests have a thread of their own, where Ctrl-C cannot cut a write short.
+        # Make the requests in a separate thread, where Ctrl-C cannot interrupt a write.
         Job(talk_to_store, slots.callers_bell.set).start_thread()
         while not worker.may_return():
             slots.tend()
             if runner.closed:
                 raise ClientClosed  # noqa: TRY301
     except BaseException as failure:
-        # A child that the handler has forked must leave the job to its parent.
+        # If the handler has forked and this is the child, report nothing: the parent does.
         if not owner.inherited:
             worker.interrupt(failure)
             while not worker.may_return():
@@ -57,7 +57,7 @@ def work(runner: Runner, worker: Worker[Lease], handler: Callable[[Run[Lease]], 
 
 
 class _Bell:
-    """An event that wakes one waiter, and is then clear again. An interrupt cannot break it."""
+    """An event that wakes one waiter and then resets; Ctrl-C cannot leave it locked."""
 
     def __init__(self) -> None:
         self._lock = _thread.allocate_lock()
@@ -106,7 +106,7 @@ class _Slots:
         (self._bell if self._has_threads else self.callers_bell).set()
 
     def tend(self) -> None:
-        """In the caller's thread: run the next job if that is the only slot, else wait a moment."""
+        """Run a waiting job in the calling thread if the slot has none; else wait briefly."""
         if self._waiting and not self._has_threads:
             self._call(self._waiting.popleft())
         else:
@@ -135,7 +135,8 @@ class _Slots:
             except IndexError:
                 self._bell.wait()
                 continue
-            # Each thread wakes only the next, so one thread may do a batch of short jobs alone.
+            # Wake one more thread if jobs are left. Waking them one by one lets a single thread
+            # finish a batch of short jobs without context switches.
             if self._waiting:
                 self._bell.set()
             if not self._call(run):
@@ -153,6 +154,7 @@ class _Slots:
             self._in_handler.add(run)
             returned = call_back(self._handler, run)
         except BaseException as error:
+            # Whatever the handler raises fails its attempt; an interrupt also stops the worker.
             is_interrupt = not isinstance(error, Exception)
             if self._owner.inherited or (is_interrupt and not self._has_threads):
                 raise

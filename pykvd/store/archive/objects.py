@@ -125,7 +125,7 @@ class Archive:
             self._store.check_parent()
 
     def check_writable(self) -> None:
-        """Raise StoreError if the archive is a directory in which this user cannot begin one."""
+        """Raise StoreError if the archive is a directory that this user may not write to."""
         if isinstance(self._store, DirectoryStore):
             self._store.check_writable()
 
