@@ -338,7 +338,8 @@ def commit(engine: Engine, request: rpc.TxnRequest, timeout: Duration | None) ->
 
 def txn_result(request: rpc.TxnRequest, answer: rpc.TxnResponse) -> TxnResult:
     """Convert a Txn's response; raises DataLoss unless it has a result for each operation."""
-    asked = request.success if answer.succeeded else request.failure
+    # A transaction without comparisons cannot fail.
+    asked = request.success if answer.succeeded or not request.compare else request.failure
     kinds = [_RESPONSES.get(operation.WhichOneof("request")) for operation in asked[:]]
     if [each.WhichOneof("response") for each in answer.responses[:]] != kinds:
         raise errors.DataLoss("the server's answer does not belong to the transaction")
