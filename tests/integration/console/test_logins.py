@@ -83,14 +83,14 @@ def test_going_back_or_reloading_shows_no_other_users_address(tab):
     page.get_by_role("treeitem", name="/app/").wait_for()
     assert not remains(page)
 
-    tab.open("#/key//app/mine").get_by_text("There is no such key").wait_for()
+    tab.open("#/key//app/diary").get_by_text("There is no such key").wait_for()
     reload(page)
     log_in(page, "ann")
-    page.get_by_role("heading", name="/app/mine").wait_for()
+    page.get_by_role("heading", name="/app/diary").wait_for()
     reload(page)
     log_in(page)
     page.get_by_role("heading", name="All keys").wait_for()
-    assert not remains(page, "mine")
+    assert not remains(page, "diary")
 
 
 def test_a_deleted_users_page_empties_and_a_cancelled_login_leaves_a_button(tab, root):
