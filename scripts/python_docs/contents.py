@@ -151,12 +151,6 @@ INTERNAL = r"""(?x)
     | check_minutes | check_place | commit | decode | from_status | parse_age | previous | quick
     | reads_only | txn_result
     | (Async)?(Watch|Mirror|Settings|Registration)\.start
-    | Server\.((network|workers)_type | metrics | vacate) | \w+\.in_process | Times\.keepalive
-    | ClusterMember\.cut | (Config|ShadowedVariable|Usage)Error\.(event|fields)
-    | FeatureGates\.with_gates
-    | Config\.(discovery_only | discovers | expected_members | initial_cluster_is_chosen
-        | initial_members | listen_urls | needs_no_tls)
-    | URL\.(address|authority|tcp_scheme)
+    | Server\.(network|workers)_type | Times\.keepalive
     | GrpcProxy\.(cache|listener|namespace|watches) | Forwarder\.(connected|forget)
-    | Upstream\.(avoid | is_sending | pick | round_trip | stream | stream_at | unary)
 """
