@@ -27,7 +27,8 @@ NOT_UTF8 = (
     "rpc error: code = Internal desc = grpc: error while marshaling: "
     "string field contains invalid UTF-8"
 )
-#: Commands that cannot add a namespace to their keys, and so refuse a URL that has one.
+#: Commands that cannot work in a namespace, a prefix that is added to all keys. They refuse a --url
+#: or PYKVD_URL that has one.
 _WITH_WHOLE_KEYS = (
     "auth app",
     "backup restore",
@@ -93,7 +94,7 @@ def _dispatch(words: Sequence[str], streams: Streams, environ: Mapping[str, str]
 
 
 def _without_login(error: Exception) -> str:
-    """Return the text of a syntax error, which may quote a misplaced URL with its password."""
+    """Return an error's text, with the user and password of any URL in it replaced by `***`."""
     return re.sub(r"://.*@", "://***@", str(error))
 
 
@@ -166,7 +167,11 @@ def _run_and_explain(line: Line, session: Session) -> int:
 
 
 def _limit_url(line: Line, session: Session) -> None:
-    """Ignore PYKVD_URL for `_WITH_OWN_STORE`, and refuse a namespace for `_WITH_WHOLE_KEYS`."""
+    """Restrict the use of --url and PYKVD_URL for commands that cannot follow them.
+
+    The commands in `_WITH_OWN_STORE` ignore PYKVD_URL. Those in `_WITH_WHOLE_KEYS` refuse a URL
+    that has a namespace, a prefix for all keys.
+    """
     words = line.command_path.split()[1:]
     names = {" ".join(words), *words[:1]}
     session.follows_url_variable = names.isdisjoint(_WITH_OWN_STORE)

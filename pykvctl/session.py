@@ -85,9 +85,10 @@ class Session:
 
     @cached_property
     def timeout_s(self) -> float:
-        """The request timeout in seconds from --command-timeout, or else the URL.
+        """The request timeout in seconds from --command-timeout, or else from --url or PYKVD_URL.
 
-        etcdctl sets it before it reads variables, so ETCDCTL_COMMAND_TIMEOUT does not count here.
+        ETCDCTL_COMMAND_TIMEOUT is ignored here, because etcdctl fixes this timeout before it reads
+        the environment.
         """
         return self._with_url(from_flags(self.given), self.given).command_timeout / SECOND
 
@@ -95,7 +96,8 @@ class Session:
     def cluster_flags(self) -> tuple[str, ...]:
         """The flags that name the user's store and namespace, to repeat in suggested commands.
 
-        A suggested command that names a revision must reach the same cluster.
+        Without them, a suggested command might reach another cluster, in which a revision that it
+        names means something else.
         """
         if self._target and "url" in self.given:
             return (f"--url {shlex.quote(self._target.shown)}",)
@@ -120,7 +122,8 @@ class Session:
     def flags(self) -> GlobalFlags:
         """Global flags, completed from the environment and the URL.
 
-        Flags come first, then --url, then the variables of etcdctl, and then PYKVD_URL.
+        In order of precedence, a value comes from its own flag, --url, its ETCDCTL_* variable, or
+        PYKVD_URL.
         """
         flags = self._flags_without_url
         kept = {*self.given}
@@ -160,7 +163,7 @@ class Session:
 
     @property
     def namespace(self) -> bytes:
-        """The URL's namespace, in which the engine of `client` works; empty without one."""
+        """The prefix that `client` adds to keys, from --url or PYKVD_URL; empty without one."""
         return self._target.namespace.encode() if self._target else b""
 
     @cached_property

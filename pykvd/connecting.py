@@ -82,7 +82,10 @@ def _require_server() -> None:
 
 
 def _inside(target: Target, client: C) -> C:
-    """Return a view of `client` in the URL's namespace, if any; closing it closes `client`."""
+    """Return a client that adds the URL's namespace, if any, to the keys of `client`'s calls.
+
+    Closing the result also closes `client`.
+    """
     if not target.namespace:
         return client
     view = client.namespace(target.namespace)

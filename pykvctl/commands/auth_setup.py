@@ -34,7 +34,8 @@ from pykvd.pb import rpc_pb2 as rpc
 
 #: Seconds that members which were just installed may take to form their cluster.
 FORMING_S = 60.0
-#: Shell text that percent-encodes each byte of the password, which is never printed.
+#: Shell text that expands to the percent-encoded value of ETCDCTL_PASSWORD. A printed URL has this
+#: text, so that the password itself is never printed.
 _ESCAPED_PASSWORD = (
     """$(printf %s "$ETCDCTL_PASSWORD" | od -An -v -tx1 | tr -d ' \\n' | sed 's/../%&/g')"""  # noqa: S105
 )
@@ -310,8 +311,9 @@ def _url_lines(
 ) -> list[str]:
     """Return shell lines that set PYKVD_URL for the new application; none for a unix socket.
 
-    The line whose URL has the namespace is commented out: a program that adds the prefix itself
-    would get the prefix twice, and would silently use other keys.
+    One line gives a plain URL. Another gives a URL with `prefix` as its namespace, which the client
+    adds to every key. That line is commented out: a program that adds the prefix itself would get
+    the prefix twice, and would silently use other keys.
     """
     schemes, _, hosts = zip(*(each.partition("://") for each in endpoints), strict=True)
     if set(schemes) not in ({"http"}, {"https"}):

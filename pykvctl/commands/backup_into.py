@@ -58,9 +58,9 @@ class WriteBack:
     ) -> None:
         """Connect to the cluster at the endpoints `into`, and note its revision.
 
-        Each prefix in `folders` is taken as a folder: for /app, an existing key such as
-        /app-prod/db is left alone, although it has the prefix. Keys that the archive lacks are
-        deleted only with `prune`.
+        A prefix in `folders` stands for a folder: with /app, an existing key /app-prod/db is left
+        alone, although it begins with /app. Keys that the archive lacks are deleted only with
+        `prune`.
         """
         self._folders = folders
         self._neighbour = b""

@@ -153,8 +153,8 @@ def get(
         request.revision = revision_at(session, at, time.time_ns(), session.timeout_s)
 
     with ProgressLine(session, "reading") as progress:
-        # Ignore --stream in a namespace, because the client adds the namespace only to unary calls.
-        # Both calls give the same output.
+        # Ignore --stream if the URL has a namespace, a prefix for all keys: the client adds that
+        # prefix only to unary calls. The streaming and the unary call give the same output.
         if stream and not session.namespace:
             response = rpc.RangeResponse()
             for piece in client.download(

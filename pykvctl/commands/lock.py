@@ -44,8 +44,8 @@ def lock(session: Session, args: list[str], ttl: int) -> None:
         if len(args) > 1:
             _run(session, args[1:], held)
             return
-        # Leave out the value, which names the holder. etcdctl's lock has no value, so scripts
-        # written for etcdctl take the whole output as the lock's key.
+        # Do not print the key's value, which names the lock's holder. etcdctl leaves that value
+        # empty, so scripts written for etcdctl take the whole output as the lock's key.
         held.found.kvs[0].ClearField("value")
         session.printer.get(held.found)
         held.wait_lost()

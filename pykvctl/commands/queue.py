@@ -1,4 +1,8 @@
-"""queue: show the queues of the Python client, add and cancel jobs, and retry dead letters."""
+"""queue: show the queues of the Python client, add and cancel jobs, and retry dead letters.
+
+A *dead letter* is a job that has failed for good. A *namespace* is a prefix that the application's
+client adds to all its keys; it comes from --namespace or from the URL (--url, PYKVD_URL).
+"""
 
 import os
 from base64 import b64encode
@@ -253,7 +257,7 @@ def failed(session: Session, args: list[str], namespace: str, limit: int) -> Non
 
 def _letter_cells(session: Session, named: NamedQueue, letter: DeadLetter) -> list[str]:
     """Return a dead letter's cells for the columns `_FAILED`, without those that it lacks."""
-    # Print each key with its namespace, because `del` takes whole keys.
+    # Print the key with its namespace, so that the user can pass it to `pykvctl del`.
     row = [_quoted(session, named.namespace + letter.key), _shown_value(session, letter.value)]
     texts = [text for text in (letter.error, letter.host) if text is not None]
     row += [quote(text.encode(errors="backslashreplace")) for text in texts]

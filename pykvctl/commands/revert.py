@@ -168,7 +168,7 @@ def _run(
 ) -> None:
     """Carry out a revert, printing each changed key once it is written, and then a summary.
 
-    `spell` formats the command line of a revert, for the hint on how to take this one back.
+    `spell` formats a `pykvctl revert` command line, for the hint on how to undo this revert.
     """
 
     def take_back() -> str | None:

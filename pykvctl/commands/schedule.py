@@ -1,4 +1,4 @@
-"""schedule: show what the schedules of the Python client have run, and what they will run next."""
+"""schedule: show the past and next runs of the Python client's schedules (recurring tasks)."""
 
 import os
 from dataclasses import asdict
@@ -82,7 +82,7 @@ def _run(session: Session, plan: Plan[T]) -> T:
 
 
 def _row(found: ScheduleStatus) -> list[str]:
-    """Return the cells of `_COLUMNS`."""
+    """Return a schedule's row of the table: one cell for each name in `_COLUMNS`."""
     run = found.last_run
     cells = [
         os.fsdecode(found.name),

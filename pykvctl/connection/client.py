@@ -89,7 +89,11 @@ class Client:
         return FlagTransport(parse_endpoint(text), self.flags, self._router, self.out_of_space)
 
     def enter_namespace(self, prefix: bytes) -> None:
-        """Add `prefix` to the keys of plans, `unary` calls and watches, but not of other calls."""
+        """Add `prefix` to the keys of later `unary` calls, watches and plans, but of no other call.
+
+        A plan is an operation of the client library, written as a generator
+        (`client/core/steps.py`).
+        """
         from pykvd.client.core.view import in_namespace  # noqa: PLC0415  # seldom used
 
         self.engine = in_namespace(self.engine, prefix)

@@ -8,7 +8,8 @@ from pykvctl.errors import BadArgumentsError
 from pykvd.client.wire.endpoint import UNIX, EndpointError, clean, split_scheme
 from pykvd.client.wire.endpoint import Endpoint as Address
 
-# Matches the start of a URL of `pykvd.connect`; `file:2379` is a host with a port.
+# Matches the start of a URL of `pykvd.connect`, such as `pykvd://host` or `file:app`. It does not
+# match `file:2379`, which is the host `file` with a port.
 _CONNECT_URL = re.compile(r"(?i)pykvds?://|file:(?!\d+$)")
 
 
@@ -54,7 +55,10 @@ def parse_endpoints(texts: list[str]) -> list[Endpoint]:
 
 
 def refuse_connect_urls(texts: Iterable[str]) -> None:
-    """Raise BadArgumentsError if an endpoint is a URL of `pykvd.connect`, without quoting it."""
+    """Raise BadArgumentsError if an endpoint is a URL of `pykvd.connect`.
+
+    The error does not quote the URL, which may contain a password.
+    """
     if any(_CONNECT_URL.match(clean(text)) for text in texts):
         raise BadArgumentsError(
             "an endpoint is HOST:PORT or a directory; give a URL of pykvd.connect as --url"

@@ -38,7 +38,8 @@ def check_bounded(prefix: str) -> None:
 def check_whole_name(prefix: str, harm: str) -> None:
     """Refuse a prefix such as `/app`, which would also match the keys of `/app-other/`.
 
-    `harm` is the start of the error message; its two `{}` become the prefix and such a longer name.
+    `harm` is the start of the error message. Its two `{}` are filled with the prefix and with an
+    example of what else it matches, here `/app` and `/app-other/`.
     """
     if ends_within_name(os.fsencode(prefix)):
         raise BadArgumentsError(

@@ -31,8 +31,8 @@ def script_for(shell: ShellComplete) -> str:
     # Also complete the path in `--flag=path`.
     script = script.replace("_path_files", "compset -P '--*='; _path_files")
     script = script.replace("__fish_complete_path $metadata[2]", "complete -C\"'' $metadata[2]\"")
-    # Register the completion function when zsh autoloads the script from `fpath`. Otherwise the
-    # second Tab would do nothing.
+    # When zsh autoloads the script from `fpath`, click's script completes once but does not
+    # register its completion function. Register it, or the second Tab would do nothing.
     loaded = "== loadautofunc ]]; then"
     return script.replace(loaded, f"{loaded} compdef {shell.func_name} pykvctl")
 

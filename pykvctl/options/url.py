@@ -12,7 +12,7 @@ from pykvd.common.gotext.quoting import quote
 
 
 def target_of(source: str, url: str) -> Target:
-    """Parse the URL of the flag or variable `source`; raises CommandError."""
+    """Parse `url`, or raise CommandError; `source` names the flag or variable that gave it."""
     try:
         target = parse_url(source, url)
     except ValueError as error:

@@ -131,7 +131,10 @@ class Members:
             return client.ask_once(methods.RANGE, request, TIMEOUT_S).count
 
     def skipped_from(self, host: str, revision: int) -> int | None:
-        """Return the revision from which a recovered cluster skipped to `revision`, if it did."""
+        """If a restored cluster has jumped to `revision`, return its revision before the jump.
+
+        Such a jump leaves a key in the history, whose value is that earlier revision (`gaps.py`).
+        """
         from pykvd.store.mvcc.gaps import marker_key  # noqa: PLC0415 - slow to import
 
         request = rpc.RangeRequest(key=marker_key(revision), revision=revision - 1)

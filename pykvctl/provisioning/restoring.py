@@ -141,7 +141,8 @@ def _continues(rollout: Rollout, earlier: Unfinished, backup: Backup, health: He
     if earlier.is_recent and (is_joining or revision == earlier.revision):
         return True
     if earlier.is_recent and health.healthy and earlier.revision is not None:
-        # The restored cluster skips revisions at its start, which is no write of a client.
+        # The revision has changed since the restore, but perhaps not by clients' writes: a restored
+        # cluster jumps to a higher revision when it starts. If only that has happened, continue.
         with suppress(RequestError):
             if rollout.members.skipped_from(min(health.healthy), revision) == earlier.revision:
                 return True
@@ -216,8 +217,8 @@ def _switch(rollout: Rollout, job: Unfinished) -> None:
                 rollout.start(host)
         rollout.wait_healthy(group)
         if is_unused and job.first in group:
-            # The cluster has raised its revision at its start. Record the new one, by which a rerun
-            # of the command tells whether clients have written since.
+            # A restored cluster jumps to a higher revision when it starts. Record that revision: if
+            # a rerun of the command finds a still higher one, clients have written since.
             job._replace(revision=rollout.members.health().revision).save(rollout.folder)
     _delete(rollout.folder.restoring)
 
@@ -309,8 +310,9 @@ def _raise_revision(rollout: Rollout, backup: Backup, host: str, label: str, ser
         _prepare(rollout, backup._replace(words=words), host, label, old)
         return _revision(rollout, host, label)
 
-    # A bump is added to the backup's revision, which is unknown here. So restore with a known bump
-    # first, and then add only what is missing: adding all of `old` could double the revision.
+    # --bump-revision is added to the backup's revision, which is unknown here and may be close to
+    # `old`, so a bump of `old` could double the revision. Instead restore with a known bump first.
+    # If the result is too low, it shows how much is missing.
     new = prepare(BUMP_REVISION)
     return new if needed <= new else prepare(old - new + 2 * BUMP_REVISION)
 

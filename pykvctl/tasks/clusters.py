@@ -108,8 +108,9 @@ async def oldest_revision(client: AsyncClient, low: int, high: int) -> int:
 
     if await is_readable(low):
         return low
-    # The binary search assumes that all revisions after a readable one are readable. Revisions that
-    # a restore has skipped are not, so end the search before them.
+    # The binary search assumes that all revisions after a readable one are readable. But a restore
+    # jumps from its backup's revision to a far higher one, and the revisions between cannot be
+    # read. So if a backup's revision is readable, search only up to it.
     for restore in await client._runner.run(restores(client._engine, b"", None)):
         if await is_readable(restore.backup_revision):
             high = min(high, restore.backup_revision)

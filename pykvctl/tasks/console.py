@@ -67,7 +67,10 @@ class Relay:
                 self.unary[path] = self.handler(path)
 
     def handler(self, path: str) -> UnaryHandler:
-        """The handler that forwards a unary method, also one that the gateway lacks."""
+        """Return a handler that forwards calls of the unary gRPC method `path` to the server.
+
+        The method need not be one of the JSON gateway's.
+        """
         return partial(self._unary, path)
 
     def _unary(self, path: str, call: Call, payload: bytes) -> None:

@@ -107,7 +107,7 @@ class Examination:
         )
 
     def collect_for_token(self) -> Facts:
-        """As `collect`, and also find out which quota prefixes the token's user may read."""
+        """Like `collect`, but also note which prefixes with a quota the logged-in user may read."""
         facts = self.collect()
         readable: set[bytes] = set()
         if any(each.metrics.each("pykvd_prefix_quota_enforced") for each in facts.members):

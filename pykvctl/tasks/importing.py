@@ -112,8 +112,8 @@ class Import:
         #: Keys that another client wrote after the first comparison, and the import then replaced.
         self.overwritten: list[bytes] = []
         self._first_revision = 0
-        #: Whether the store has had no keys in the range of any batch so far, as in the import of a
-        #: new prefix.
+        #: The file's keys are compared with the store in batches. This is True while the store has
+        #: had no key in the key range of any batch, as when a new prefix is imported.
         self._is_new = True
 
     def write(self, compare: Compare, prefix: bytes) -> Iterator[Difference]:

@@ -196,7 +196,8 @@ class _YamlSource:
         self._unparsed = 0
         #: Lines such as `color: #ff0000`, where YAML takes the value for a comment.
         self.commented: set[int] = set()
-        #: How many exports have begun, less those that have ended.
+        #: The number of YAML_BEGIN comments read so far, minus that of YAML_END comments. If it is
+        #: above 0 at the end of the input, an export was truncated.
         self.open_exports = 0
 
     def parsed(self, line: int) -> None:

@@ -1,6 +1,7 @@
-"""Holding a lock or the leadership of an election, by the recipes of `pykvd.client`.
+"""Holds a lock or the leadership of an election, using the implementations in `pykvd.client`.
 
-A lock is an election whose value names the process. Calls wait for a server without a deadline.
+Both work alike: holding a lock is leading an election, with a description of this process as the
+leader's value. Calls have no deadline, so they wait until a server is reachable.
 """
 
 import threading

@@ -1,4 +1,8 @@
-"""Runs the library's plans for queues, with the timeouts, errors and hints of a command."""
+"""Runs the client library's queue operations with the timeouts, errors and hints of a command.
+
+Such an operation is a *plan*: a generator that yields the requests to make
+(`client/core/steps.py`). A *namespace* is a prefix that the application's client adds to all keys.
+"""
 
 from collections.abc import Iterator
 from typing import TypeVar
@@ -79,7 +83,10 @@ class NamedQueue:
         return short if is_own else key
 
     def note(self, summary: Summary) -> None:
-        """Warn on stderr if the queue has no keys, or ignores a key under `NAME/`."""
+        """Warn on stderr if the queue has no keys, or if its workers ignore a key under `NAME/`.
+
+        Releases up to 0.15.0 kept the jobs of the queue NAME there; later ones use `NAME#/`.
+        """
         if summary.foreign_key:
             self._session.warn(adoption.foreign_note(self.queue, summary.foreign_key))
         elif not summary.exists:

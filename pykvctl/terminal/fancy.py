@@ -113,7 +113,8 @@ def status_line(stream: BinaryIO) -> Iterator[Callable[[str], None]]:
     column = TextColumn("{task.description}", markup=False, table_column=Column(no_wrap=False))
     with suppress(OSError), console_on(stream) as console:
         # Drawing erases the cursor's row, where another program may have left an unfinished line.
-        # Printing a full row of blanks first moves the cursor to a fresh row in that case.
+        # So first print as many blanks as the terminal is wide: after such a line they wrap to a
+        # fresh row, and on an empty row they just fill it.
         console.out(" " * console.width, end="")
         with Progress(
             column,

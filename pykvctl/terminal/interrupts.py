@@ -84,7 +84,12 @@ def interruptible() -> Iterator[None]:
 
 @contextmanager
 def _rearming() -> Iterator[None]:
-    """Obey the next signal if a KeyboardInterrupt is raised in a finalizer, which discards it."""
+    """Keep Ctrl-C working after Python has discarded a KeyboardInterrupt.
+
+    The handler `_interrupt` raises that exception once, and has later signals ignored. If the
+    exception is raised inside a finalizer such as `__del__`, Python discards it and the command
+    goes on. So install the handler again then.
+    """
     report = sys.unraisablehook
 
     def rearm(discarded: "sys.UnraisableHookArgs") -> None:
@@ -104,7 +109,8 @@ def run_interruptibly(main: Coroutine[object, object, _T]) -> _T:
     """Like `asyncio.run`, but the first signal cancels `main` and then raises KeyboardInterrupt.
 
     The signal handler itself must not raise: an exception at an arbitrary line of the event loop
-    can leave a task that is never woken. `main` wraps its blocking calls in `interruptible`.
+    can leave a task that is never woken. A blocking call cannot be cancelled, so `main` must wrap
+    each one in `interruptible`.
     """
     import asyncio  # noqa: PLC0415 - slow to import
 

@@ -153,9 +153,9 @@ def _auth_of_snapshot(archive: Archive, snapshot: Name, near: Path) -> AuthTable
 
 
 def _undone_changes(found: _Differences) -> str:
-    """Describe the changes of auth that the restore undoes.
+    """Describe the changes of users, roles and auth settings that the restore undoes.
 
-    `found` has the differences from the last archived state of the store that was restored.
+    `found` says how the restored state differs from the same store's newest archived state.
     """
     changes = [
         kind if kind in (_AUTH_OFF, _AUTH_ON) else f"{kind}: {_listed(names)}"
@@ -171,9 +171,11 @@ def _undone_changes(found: _Differences) -> str:
 
 
 def _other_auth(found: Sequence[_Differences], reported: _Differences) -> str:
-    """Describe how auth differs in the stores restored since, except for what is `reported`.
+    """Describe how auth differs in stores that earlier restores have made from the same archive.
 
-    Such a store may have begun at an earlier moment, so a difference need not be a later change.
+    `found` has the differences for each such store; those in `reported` are left out. Such a store
+    may stem from an older backup than this restore, so a difference may be an old setting rather
+    than a later change.
     """
     new = {kind: set().union(*(each[kind] for each in found)) - reported[kind] for kind in reported}
     details = []

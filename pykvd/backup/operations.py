@@ -263,8 +263,9 @@ def _check_not_started(catalog: Catalog, target: Target, store: Environment, rev
         first = timeline.oldest.first
         bump = first - revision
         if bump % BUMP_REVISION:
-            # The cluster raised its revision again when it started, so `first` does not show the
-            # bump that its members were restored with. Compute that bump as the restore did.
+            # A restore raises the revision by a multiple of BUMP_REVISION. This difference is none,
+            # so the cluster has jumped further when it started. Compute the restore's own amount as
+            # the restore did, since the cluster's id is derived from it.
             earlier = (each.newest.last for each in catalog.timelines if each.newest.last < first)
             bump = amount_beyond(max(earlier, default=0), revision)
         cluster_id = restored_cluster_id(bootstrap, store, revision + bump)

@@ -1,8 +1,11 @@
 """What a forked child does with the descriptors that it inherits.
 
-A child must not hold a server's lock, ports and connections, or no new server could start. A
-program that becomes a daemon closes all descriptors, with or without a fork, and its own files then
-get their numbers.
+A child must not hold a server's lock, ports and connections, or no new server could start. So in
+the child their descriptors are pointed at /dev/null. A *kept* socket is one that was registered
+with `keep_in_forks`: the child never closes its descriptor number.
+
+A program that becomes a daemon closes all descriptors, with or without a fork, and files that it
+opens later reuse the numbers. So a number is closed here only if it still refers to the same file.
 """
 
 import atexit
@@ -22,7 +25,7 @@ _kept_files: "WeakKeys[object, OpenFile]" = WeakKeys()
 
 
 class OpenFile:
-    """An open descriptor, with the `stat` result that tells whether it is still that file's."""
+    """An open descriptor and its file's `stat` result, to detect a later reuse of the number."""
 
     def __init__(self, descriptor: int, status: os.stat_result) -> None:
         self.descriptor = descriptor
@@ -74,7 +77,8 @@ def _forget_if_replaced(sock: "socket") -> None:
 def _forget_replaced() -> None:
     """At exit, detach the kept sockets whose descriptor numbers now belong to other files.
 
-    Python closes the remaining sockets before it flushes some files, which would lose their data.
+    Otherwise Python would close each such socket, and with it the other file's descriptor, perhaps
+    before that file's buffered data are written.
     """
     for sock in _kept.values():
         _forget_if_replaced(sock)

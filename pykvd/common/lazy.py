@@ -5,14 +5,17 @@ from importlib.util import find_spec
 
 
 def is_installed(module: str) -> bool:
-    """Return whether a module's folder of `pykvd` is installed: pykvd-client lacks the server's."""
+    """Return whether the subpackage of `pykvd` that has `module` is installed.
+
+    The distribution pykvd-client lacks the server's subpackages.
+    """
     return find_spec(".".join(module.split(".")[:2])) is not None
 
 
 def require_installed(module: str, feature: str) -> None:
     """Raise ModuleNotFoundError, with advice, if the module that a `feature` needs is missing."""
     if not is_installed(module):
-        # Imported late, since a complete installation never needs them here.
+        # Imported late, because only this error needs these modules.
         from pykvd.common import hints, platforms  # noqa: PLC0415
 
         platforms.require_unix(feature)

@@ -38,9 +38,10 @@ class AllOptions(
     Values are ready for use: a 0 that means "the default" is replaced by that default.
     """
 
-    #: The result of `named_options`. It is an `InitVar`, so that it does not count as an option but
-    #: `dataclasses.replace` still copies it. `replace` passes every option to the constructor,
-    #: which would otherwise count all of them as named.
+    #: The names of the options that the caller has set explicitly (`named_options`). It is an
+    #: `InitVar`, so that it is no option itself but `dataclasses.replace` still copies it.
+    #: `replace` passes every option to the constructor, which would otherwise count all of them as
+    #: set explicitly.
     _named: InitVar[frozenset[str]] = frozenset()
 
     def __post_init__(self) -> None:  # type: ignore[override]  # `Options` has stored `_named`

@@ -348,8 +348,8 @@ def _checked(name: str, kind: Kind[Any], default: object, given: object) -> obje
     try:
         if isinstance(given, timedelta) and kind.timedelta_as_text:
             text = format_timedelta(given)
-            # --backup-keep refuses a text such as `6m`, which may be meant as months. A timedelta
-            # is unambiguous, so pass it in seconds.
+            # A timedelta of six minutes is formatted as `6m`, which --backup-keep refuses because a
+            # user may mean months by it. So pass such a value in seconds.
             if kind is RETENTION and text.removesuffix("m").isdigit():
                 text = f"{given.total_seconds():.0f}s"
             return kind.parse(text)

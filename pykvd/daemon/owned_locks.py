@@ -118,7 +118,7 @@ class _LockFile:
             raise BlockingIOError
 
     def fileno(self) -> int:
-        """The file's descriptor; -1 once it is closed, also by the program itself."""
+        """The file's descriptor; -1 once it is closed, even by an application's own `os.close`."""
         return self._file.descriptor if self._file.is_open() else -1
 
     def write(self, record: bytes, has_ended: Callable[[], bool]) -> None:

@@ -1,7 +1,9 @@
-"""Keeps a new Config from leaving a directory less protected by accident.
+"""Keeps a new Config from leaving a data directory less protected by accident.
 
-Protections of the last start, such as TLS and backups, stay on if the Config omits them. A `join`
-that would let any host act as a member is refused unless the Config asks for that explicitly.
+A directory of `pykvd.open` remembers the settings of its last start. A *protection* is an option
+that restricts access or keeps data, such as TLS or backups. It stays on if a new Config omits it.
+The option `join` is refused if it would let any host act as a cluster member, unless the Config
+asks for that explicitly.
 """
 
 from __future__ import annotations
@@ -19,8 +21,8 @@ if TYPE_CHECKING:
     from pykvd.daemon.protocol import Settings
 
 _MODE = "auto_compaction_mode"
-#: For an option such as `backup_to`, the options that are no protection themselves, but only
-#: configure it.
+#: For a protection such as `backup_to`, the options that only configure it, such as `backup_every`.
+#: They are kept or dropped together with it.
 _COMPANIONS = {
     "auto_compaction_retention": (_MODE,),
     "backup_to": ("backup_every", "backup_lag", "backup_log"),
@@ -54,7 +56,9 @@ def omitted_protections(last: Settings, new: Settings, named: AbstractSet[str]) 
 def dropped_settings(last: Settings, new: Settings, named: AbstractSet[str]) -> list[str]:
     """Return the `last` settings that end only because the `new` ones omit them.
 
-    Not among them are the `named` options, and those that end together with a protection.
+    Left out are the settings that the user has ended on purpose: the `named` options, which the
+    Config sets explicitly, and protections, with the options that only configure one that was
+    turned off.
     """
     ended = (name for name in _COMPANIONS if name in named and name not in new)
     intended = {*PROTECTIONS, *named, *(each for name in ended for each in _COMPANIONS[name])}
@@ -66,7 +70,8 @@ def dropped_settings(last: Settings, new: Settings, named: AbstractSet[str]) -> 
 def check_peers(settings: Settings) -> None:
     """Raise ConfigError if `join` would let any host act as a member, perhaps by accident.
 
-    Such a `join` is accepted if peers need certificates, or if each address is `_is_deliberate`.
+    `join` is accepted if peers need certificates. It is also accepted if each of its addresses is
+    local, or is written in a form that shows a deliberate choice, such as with `http://`.
     """
     checks_peers = settings.get("peer_cert_file") and settings.get("peer_trusted_ca_file")
     addresses = settings.get("join", ())

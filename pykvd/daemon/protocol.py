@@ -108,7 +108,10 @@ class Ready(NamedTuple):
 
     has_port: bool
     table: ChangeTable | None = None
-    """Shared memory for the client's cache, sent as a file descriptor with the JSON line."""
+    """Shared memory that tells a client which of its cached keys have changed.
+
+    It is sent as a file descriptor along with the JSON line.
+    """
 
 
 class Restart(NamedTuple):

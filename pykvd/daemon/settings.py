@@ -45,7 +45,8 @@ class _Record(NamedTuple):
     directory: str
     #: The settings of that start, with paths inside the directory adjusted to its present location.
     settings: Settings
-    #: The options that are not valid here, because the directory was copied or moved since.
+    #: The names of the settings that no longer apply, such as paths and ports, because the
+    #: directory was copied or moved since that start.
     left_behind: tuple[str, ...] = ()
     #: What `_inode` gave at that start; empty if the release did not record it.
     inode: tuple[int, ...] = ()
@@ -61,29 +62,33 @@ def settings_of(config: Config) -> Settings:
             "force-new-cluster in the directory instead"
         )
     values = dict(vars(with_absolute_paths(config)))
-    # An empty string asks for the default retention, because a Config has no other value for that.
+    # Treat an empty retention as unset, even if the caller has passed it: the empty string is the
+    # only value by which a Config can ask for the default retention.
     values["auto_compaction_retention"] = config.auto_compaction_retention or UnsetText()
     settings = {
         field.name: _to_json(values[field.name])
         for field in fields(config)
         if field.name != "data_dir" and _is_set(values[field.name], field.default)
     }
-    # The daemon compacts early by default, so an explicit False must be passed on to it.
+    # False is this option's default in a Config, so the lines above have left it out. But the
+    # daemon's own default may be True, so pass on a False that the caller has given explicitly.
     if "early_compaction" in named_options(config):
         settings["early_compaction"] = config.early_compaction
     return settings
 
 
 def protected_settings(files: Files, config: Config) -> Settings:
-    """Return the settings for `open`: a Config's, and the remembered protections that it omits.
+    """Return the settings for `pykvd.open`: those of `config`, plus some from the last start.
 
-    Raises TypeError, ConfigError, and OpenError if the remembered settings are unreadable, or an
-    omitted protection cannot be kept.
+    Options that protect the directory, such as TLS and backups, are kept from the last start if
+    `config` omits them (`protections.py`). Raises TypeError, ConfigError, and OpenError if the
+    remembered settings are unreadable, or such an option cannot be kept.
     """
     settings = settings_of(config)
     named = named_options(config)
     last = _Record(VERSION, files.directory, {})
-    # A directory that cannot be entered gets its own error when it is opened.
+    # `lexists` is also False if the directory is inaccessible. That is reported later, with a
+    # better message, when the directory is opened.
     if os.path.lexists(files.settings):
         try:
             last = _read_record(files)

@@ -185,16 +185,17 @@ class MemberFacts:
 class Facts:
     """All that the doctor has collected about a cluster at `now`, in seconds since the epoch.
 
-    `listed` says whether `members` comes from the member list. Otherwise `members` has those that
-    were asked, and the peers in their metrics, and `obstacle` says why there is no list.
-    `protected` says whether clients need a login or a certificate, and is None if that is unknown.
-    `urls` are client URLs in use beside the advertised ones.
+    `listed` says whether `members` comes from the cluster's member list. If not, `obstacle` says
+    why, and `members` has only the members that the doctor has contacted and the peers that their
+    metrics name. `protected` says whether clients need a login or a certificate, and is None if
+    that is unknown. `urls` are client URLs in use beside the advertised ones.
 
-    `asked` has the given endpoints that responded. `silent` has those that did not and belong to no
-    known member. Both are named by their endpoint. `proxies` has the given endpoints that are gRPC
-    proxies, which appear in no other field. `usage` has one second of `Overview.Top` by "client"
-    and by "user", if that was sampled. `may_read` says whether the verdict's reader may read all
-    keys with a prefix; findings name no other prefix.
+    `asked` has the endpoints that the user gave and that responded. `silent` has the given
+    endpoints that did not respond and belong to no known member. In both, an entry's name is its
+    endpoint. `proxies` has the given endpoints that are gRPC proxies, which appear in no other
+    field. `usage` has the requests of one second, grouped by "client" and by "user", if they were
+    sampled. `may_read` says whether the user who gets the diagnosis may read all keys with a given
+    prefix; the diagnosis names only such prefixes.
     """
 
     members: Sequence[MemberFacts]

@@ -1,7 +1,8 @@
-"""Windows of metrics: how much a member's counters have risen between two snapshots of them.
+"""Windows of metrics: how much a member's counters have risen over a recent span of time.
 
-Each member samples its counters every 5 s, in memory. So a window is up to 5 s longer than asked
-for, and begins no earlier than the member's start.
+Each member keeps a sample of its counters from every 5 s in memory, and a window begins at one of
+those samples. So it is up to 5 s longer than asked for, and begins no earlier than the member's
+start.
 """
 
 from collections.abc import Sequence

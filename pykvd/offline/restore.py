@@ -140,11 +140,12 @@ def restore(
     directory of its log, if that is separate, and `skip_v2` leaves its v2 keys behind.
 
     `bump_revision` is added to the newest revision: by default `usual_bump`, but 0 for data of
-    etcd. Clients of the old cluster may have seen the skipped revisions; this way their watches are
-    cancelled instead of missing events. Unless the amount is 0 or the data are etcd's, the cluster
-    skips further when it starts. `mark_compacted` also discards the snapshot's history.
-    `warn` gets a text if nothing was replaced, if revisions of the replaced store will be used
-    again, or if the files stay root's; for `how_to_bump` see `make_member`.
+    etcd. Clients of the old cluster may have seen revisions after the snapshot's. Revisions that
+    are jumped over count as compacted, so those clients' watches are cancelled instead of missing
+    events. Unless the amount is 0 or the data are etcd's, the revision rises again when the cluster
+    starts. `mark_compacted` also discards the snapshot's history. `warn` gets a text if `target`
+    was to replace a store but had none, if revisions of the replaced store will be used again, or
+    if the new files belong to root; for `how_to_bump` see `make_member`.
 
     The directory is created atomically. Raises RestoreError, OSError.
     """
@@ -188,9 +189,10 @@ def restore(
 def usual_bump(target: Target, revision: int, archived: int = 0) -> int:
     """The amount by which a restore of `revision` raises the revision by default.
 
-    The raised revision lies above `archived`. If the restore replaces the store of a single-member
-    cluster, it also lies above that store's revision. With several members the old stores are
-    ignored: they may differ, and all members must get the same amount.
+    The raised revision lies above `archived`, the highest revision in the backup archive. If the
+    restore replaces the store of a single-member cluster, it also lies above that store's revision.
+    With several members the old stores are ignored: they may differ, and all members must get the
+    same amount.
     """
     from pykvd.offline.last_revision import last_revision  # noqa: PLC0415 - slow to import
 

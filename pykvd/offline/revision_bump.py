@@ -18,19 +18,20 @@ class Bump(NamedTuple):
     amount: int = 0
     compacts: bool = False
     is_final: bool = False
-    """Whether the cluster starts exactly at the raised revision, as etcd's would."""
+    """Whether the cluster starts at the raised revision, as etcd does, and raises it no further."""
 
     @property
     def is_floor(self) -> bool:
-        """Whether the new cluster skips further revisions when it starts (`recoveries.py`)."""
+        """Whether the new cluster raises the revision again when it starts (`recoveries.py`)."""
         return bool(self.amount) and not self.is_final
 
 
 def amount_beyond(used: int, revision: int) -> int:
     """Return an amount that raises `revision` above `used` by at least half of BUMP_REVISION.
 
-    The amount is a multiple of BUMP_REVISION, so that members which are restored one after another
-    get the same amount although the archive grows meanwhile.
+    `used` is the old cluster's highest known revision, which may still rise while the members are
+    restored one after another. They must all get the same amount, so it is rounded to a multiple of
+    BUMP_REVISION, which is a billion.
     """
     return BUMP_REVISION * (1 + (max(0, used - revision) + BUMP_REVISION // 2) // BUMP_REVISION)
 
@@ -56,9 +57,10 @@ def raise_revision(store: Environment, revision: int, bump: Bump, report: Restor
 
 
 def mark_restored(store: Environment, bumped: int, bump: Bump) -> int:
-    """Record in a store at the revision `bumped` whether its cluster is to skip further.
+    """Record in a restored store whether its cluster must raise the revision again at its start.
 
-    Returns the revision at which that cluster would begin if it started now.
+    `bumped` is the revision to which the restore has raised the store. Returns the revision at
+    which the cluster would begin if it started now; that depends on the clock (`recoveries.py`).
     """
     store.write([], [], {(META_TABLE, RESTORED_KEY): b"%d" % bumped if bump.is_floor else None})
     if not bump.is_floor:

@@ -232,8 +232,8 @@ class Lifecycle:
         if self._config.remove_dead_after or self._config.leave_on_stop:
             return False
         if (self.member.directory.member / layout.WAS_REMOVED).exists():
-            # An earlier run has already handled this removal, and the operator may have allowed the
-            # member to rejoin since.
+            # This file shows that an earlier run has seen the removal, and has barred the member
+            # then if necessary. Do not bar it again: the operator may have lifted the bar since.
             return False
         return not (self.member.guard and await self.member.guard.poller.was_displaced())
 
@@ -292,7 +292,8 @@ class Lifecycle:
 def _forces_new_cluster(config: Config) -> bool:
     """Whether this start forces a new cluster.
 
-    --force-new-cluster counts only at the first start that has it, so a forgotten flag is harmless.
+    --force-new-cluster counts only at the first start that has it, so the flag does no harm if the
+    operator forgets to remove it.
     """
     directory = Path(config.data_dir)
     flag_used = directory / layout.FORCE_FLAG_USED

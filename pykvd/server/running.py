@@ -63,7 +63,8 @@ MEMORY_SHARE = 4
 LAST_PROGRESS_S = 2.0
 #: Without --backend-batch-interval, the store is committed within so many seconds of a write.
 BATCH_INTERVAL_S = 0.1
-#: Replaces BATCH_INTERVAL_S as the limit while small writes keep coming.
+#: While small writes keep coming, the store's commit may be postponed beyond BATCH_INTERVAL_S, up
+#: to this many seconds after the first of them.
 MAX_BATCH_INTERVAL_S = 1.0
 #: The error of a removed member, in etcd's words.
 REMOVED = (

@@ -8,7 +8,8 @@ from typing import NamedTuple
 from pykvd.common.levels import LOWEST, Level
 from pykvd.common.version import VERSION
 
-#: The oldest release whose members may run beside this one. It is the first that names itself.
+#: The oldest release whose members may be in a cluster with members of this release. It is also the
+#: first release that tells its peers its version.
 OLDEST_PEER = "0.15.0"
 
 _LEFT_OVER = (

@@ -44,12 +44,13 @@ _WHOLE_FILE: Final = struct.pack("hhqqi4x", fcntl.F_RDLCK, os.SEEK_SET, 0, 0, 0)
 _LOCKED: Final = struct.pack("hhqq", fcntl.F_WRLCK, os.SEEK_SET, 0, _BYTES)
 
 _mappings: WeakValues[int, mmap.mmap] = WeakValues()
-#: The mappings that a fork has inherited, and all that are left when Python exits. They are kept
-#: open: the program may have closed their descriptors, and given the numbers to other files.
+#: Memory mappings that must never be closed: those that a forked child has inherited, and all that
+#: are left when Python exits. Closing a mapping closes its descriptor, but the program may have
+#: closed that already, and reused the number for another file.
 _kept: list[mmap.mmap] = []
 # Keep `_kept` alive for as long as possible by referring to it from a fork hook that does nothing.
-# At exit, Python frees fork hooks after all modules, and so after the files that those modules
-# hold.
+# At exit, Python frees fork hooks after all modules. So by the time the mappings are closed, the
+# files that modules hold are flushed, even one that has reused a mapping's descriptor number.
 after_fork(_kept.__len__)
 
 
@@ -157,7 +158,8 @@ def _release(file: OpenFile, memory: mmap.mmap) -> None:
 def _keep_mappings() -> None:
     """Keep all mappings open while Python exits.
 
-    Python then frees tables without calling `_release`, and before it has flushed some files.
-    Closing a mapping could close a descriptor that such a file has reused.
+    Otherwise Python would close each mapping and its descriptor, without the check in `_release`.
+    If the program has reused that descriptor's number for another file, the file would be closed
+    before its buffered data are written.
     """
     _kept.extend(_mappings.values())

@@ -106,10 +106,11 @@ def pykvd_url(pykvd_server: BackgroundServer) -> Iterator[str]:
 
 
 def _share(directory: str | os.PathLike[str] | None, own: str) -> None:
-    """Create the subfolder `own` in the marker's directory, if that directory exists.
+    """Create the subfolder `own` in `directory`, if that exists.
 
-    The server and the cluster fixture share the directory. Without its own folder, each would take
-    the other's data for a sign of the wrong directory, and refuse to start.
+    `directory` is the `data_dir` of `@pytest.mark.pykvd`, which the fixtures `pykvd_server` and
+    `pykvd_cluster` share. A server that finds other data there, but no folder of its own, assumes
+    that it was given the wrong directory, and refuses to start.
     """
     if directory and os.path.isdir(directory):
         os.makedirs(os.path.join(directory, own), mode=0o700, exist_ok=True)

@@ -1,4 +1,4 @@
-"""Whether and where a member serves the console."""
+"""Whether and where a member serves the console, pykvd's web interface."""
 
 from typing import Final
 
@@ -21,7 +21,7 @@ def missing_flags(config: Config) -> list[str]:
 
 
 def console_url(config: Config) -> str:
-    """The URL by which other consoles link to this member's; empty if there is none."""
+    """The URL of this member's console, for links from other members'; empty if there is none."""
     for url in config.listen_client_http_urls or config.advertise_client_urls:
         is_address = not url.is_unix and url.host not in {"0.0.0.0", "::"}  # noqa: S104
         if is_address and not missing_flags(config) and (config.enable_ui or is_loopback(url.host)):

@@ -103,7 +103,8 @@ def all_files() -> dict[str, _StaticFile]:
 def _load(path: Path) -> _StaticFile:
     body = path.read_bytes()
     if path.suffix == ".html":
-        # A browser would otherwise find the modules one level of imports at a time.
+        # Have the browser fetch all JavaScript modules at once. Otherwise it would learn of each
+        # only from the module that imports it, at a round trip for each level of imports.
         links = (f'<link rel="modulepreload" href="{each.name}">' for each in _FILES.glob("*.js"))
         body = body.replace(b"<!-- modules -->", "".join(sorted(links)).encode())
     tag = f'"{sha256(body).hexdigest()[:16]}"'

@@ -1,7 +1,8 @@
 """Runs code of the client library inside a member, as the user who sent an HTTP request.
 
-Each call of that code goes to the ordinary gRPC handlers, with the request's token. So that user's
-permissions and quotas apply, and the audit log names that user.
+That code is a *plan*: a generator that yields the calls to make (`client/core/steps.py`). Each of
+those calls goes to the ordinary gRPC handlers, with the request's token. So that user's permissions
+and quotas apply, and the audit log names that user.
 """
 
 from __future__ import annotations
@@ -37,9 +38,9 @@ TIMEOUT_S: Final = 10.0
 async def run_as_caller(
     handlers: Handlers, exchange: Exchange, plan: Callable[[Engine], Plan[T]]
 ) -> T:
-    """Run a plan that opens no stream with a new client, and return its result.
+    """Make a new client, run `plan` on it, and return the plan's result or raise its error.
 
-    Raises what the plan raises.
+    The plan may make only unary calls.
     """
     transport = _CallerTransport(handlers, exchange)
     engine = make_engine(
@@ -61,10 +62,14 @@ async def run_as_caller(
 
 
 class _CallerTransport:
-    """An `AsyncTransport` that calls the handlers directly, and is also the `Caller` they get."""
+    """A client transport that calls this member's gRPC handlers directly, without a socket.
+
+    It is also the `Caller` from which those handlers learn the user's token and address.
+    """
 
     carries_any_method = True
-    #: As in the JSON gateway, a client certificate is no login: browsers send it for any page.
+    #: The name in a client certificate never logs a user in here, as in the JSON gateway: a browser
+    #: sends its certificate also with the requests of a foreign web page.
     common_name = ""
     deadline = None
 
@@ -75,9 +80,10 @@ class _CallerTransport:
         self.metadata = {"hasleader": "true"} | ({"authorization": token} if token else {})
 
     async def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
-        """Call a handler with the caller's metadata in place of the client's."""
+        """Call the handler of `path`, with the HTTP request's token in place of `metadata`."""
         del metadata
-        # A handler may answer at once, and a long plan must not keep other clients waiting.
+        # Let the event loop run. A handler may answer without waiting, so a plan with many calls
+        # would otherwise block all other clients until it ends.
         await asyncio.sleep(0)
         answers: asyncio.Queue[bytes | RpcError] = asyncio.Queue()
         call = LocalCall(self, answers.put_nowait)
@@ -99,4 +105,4 @@ class _CallerTransport:
         raise CallError(Code.UNIMPLEMENTED, f"the console cannot call {path}", sent=False)
 
     async def close(self) -> None:
-        """Nothing to release: each call ends with its task."""
+        """Do nothing: there is no connection, and `unary` cleans up after each call."""

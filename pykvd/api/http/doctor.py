@@ -134,7 +134,7 @@ class Doctor:
         """Serve `/doctor`, the cluster's diagnosis; anonymous callers get one from public data.
 
         Public data is what `/health`, `/metrics` and `/doctor/listeners` show. The diagnosis names
-        only prefixes that the caller may read.
+        only key prefixes that the caller may read.
         """
         if exchange.head.method != "GET":
             return method_not_allowed("GET")

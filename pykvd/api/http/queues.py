@@ -1,7 +1,8 @@
-"""The requests of the console's page Queues, answered by the code that `pykvctl queue` runs.
+"""Answers the requests of the web console's page Queues, with the code of `pykvctl queue`.
 
 A request is a JSON object in a POST below `/ui/queues/`. In both directions bytes are base64, and
-times are milliseconds since the epoch. Errors have the form of the JSON gateway's.
+times are milliseconds since the epoch. Errors have the same form as in the JSON gateway. A *dead
+letter* is a job that has failed for good.
 """
 
 from __future__ import annotations
@@ -39,9 +40,10 @@ if TYPE_CHECKING:
 
     Fields = dict[str, Any]
 
-#: How many of a queue's waiting jobs, delayed jobs and dead letters the page shows, of each.
+#: The page shows at most this many waiting jobs of a queue, and as many delayed jobs and dead
+#: letters.
 SHOWN: Final = 20
-#: How much of a payload the page gets.
+#: The page gets only this many bytes from the start of a job's payload.
 PAYLOAD_BYTES: Final = 2000
 _HEADERS: Final = (("Content-Type", JSON), ("Cache-Control", "no-store"))
 

@@ -151,7 +151,7 @@ def _console(config: Config, services: Services) -> dict[str, Handler]:
         return disabled_routes(" and ".join(missing))
 
     async def answer_queues(exchange: Exchange) -> Response:
-        # This imports the client library, which most members never need.
+        # Imported late, because it loads the client library, which most members never need.
         from pykvd.api.http import queues  # noqa: PLC0415
 
         return await queues.answer(services.unary.__getitem__, exchange)

@@ -69,9 +69,11 @@ class State:
 
     @property
     def stored_index(self) -> int:
-        """The index of the newest stored event or of the last recovery; all members agree on it.
+        """The v2 index that follows from the stored data alone, so that all members agree on it.
 
-        `tree.index` is higher after a v3 command has removed later events, until the next change.
+        It is the index of the newest stored event, or the one at which a restored cluster began, if
+        that is higher. If a v3 command has deleted the newest events, `tree.index` still counts
+        them, and so is higher than this until the next v2 change.
         """
         return max(FIRST_INDEX, self.watches.recovered_at, *self._events.values())
 

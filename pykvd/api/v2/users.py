@@ -63,7 +63,10 @@ class V2Login(NamedTuple):
     name: str = ""
     password: str = ""
     v3_password: bytes | None = None
-    """Replaces `password` if the caller has logged in as a v3 user with the root role."""
+    """Set instead of `password` if the caller has logged in as a v3 user with the root role.
+
+    It is the hash of that user's password.
+    """
 
 
 class Users:
@@ -137,7 +140,7 @@ class Users:
         return V2Login(name, v3_password=stored)
 
     def _is_v3_root(self, login: V2Login) -> bool:
-        """Whether the login is that of a v3 user who still has the root role and its password."""
+        """Whether the login is a v3 user's who still has the root role and the same password."""
         stored = self._store.v3_root_password(login.name)
         return stored is not None and stored == login.v3_password
 

@@ -50,7 +50,8 @@ class V2Watches:
     def __init__(self) -> None:
         self.history: deque[V2Event] = deque(maxlen=CAPACITY)
         self._watchers: dict[str, dict[V2Watcher, None]] = {}
-        #: The index at which a restored or forced cluster began; events up to it may be lost.
+        #: The index at which the cluster began after a restore or --force-new-cluster; 0 if there
+        #: was none. Events up to that index may be lost.
         self.recovered_at = 0
 
     @property

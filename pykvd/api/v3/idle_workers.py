@@ -1,12 +1,13 @@
 """Wakes one idle worker for each piece of work in a queue.
 
-An idle worker watches its queue's prefix with a filter from `queue_keys`. Instead of the changes,
-the watch delivers a *wake-up*: a put event at the store's revision, whose key is the one that made
-a job available. An empty key tells the worker to read the queue itself. A wake-up is only a hint,
-so each member decides by itself whom to wake.
+The queue NAME has its keys under `NAME#/`; releases up to 0.15.0 used `NAME/`. An idle worker
+watches that prefix with a special filter from `queue_keys`. Instead of the changes, the watch
+delivers a *wake-up*: a put event at the store's revision, whose key is the one that made a job
+available. An empty key tells the worker to read the queue itself. A wake-up reserves no job, so
+members need not agree on whom to wake.
 
-Invariant: while a job is still waiting, further workers are woken, until all that were idle when it
-arrived have been woken. So a dead or slow worker delays a job only for a moment.
+Invariant: while a job is still waiting, further workers are woken, until all that were idle when
+the job arrived have been woken. So a dead or slow worker delays a job only for a moment.
 """
 
 import asyncio
@@ -64,7 +65,7 @@ class IdleWorkers:
                 del self._queues[prefix]
 
     def wake_all(self) -> None:
-        """Wake all workers to read their queues, if the changes are unknown or too many to scan."""
+        """Wake all workers to read their queues, for when the changed keys cannot be examined."""
         for prefix, workers in list(self._queues.items()):
             self._wake(prefix, b"", self._store.revision, len(workers))
 
@@ -80,8 +81,9 @@ class IdleWorkers:
             if not isinstance(events, list):  # a long write, with too many events to scan
                 self.wake_all()
                 return
-            # The end of an item's delay deletes two keys. Drop duplicates, so that the item wakes
-            # only one worker.
+            # Under `NAME/`, a delayed job is hidden by two extra keys, which are deleted when the
+            # delay ends. `item_keys` maps both to the job's key, so drop duplicates, or the job
+            # would wake two workers.
             for key in dict.fromkeys(key for event in events for key in item_keys(event.key)):
                 for prefix in self._queues_of(key):
                     self._offer(prefix, key, revision, 1)
@@ -93,7 +95,7 @@ class IdleWorkers:
                 yield key[:end]
 
     def _offer(self, prefix: bytes, key: bytes, revision: int, count: int) -> None:
-        """Wake `count` workers for a key that has changed at `revision`, if it brings work."""
+        """Wake `count` workers if the key that has changed at `revision` means work for them."""
         if self._has_sleeper(prefix, revision) and self._brings_work(prefix, key):
             self._wake(prefix, key, revision, count)
             if self._has_sleeper(prefix, revision):
@@ -107,10 +109,12 @@ class IdleWorkers:
         if name.startswith(READY):
             return key in self._store.index.live
         if name.startswith(DUE):
-            # Workers sleep until the earliest due time, so only a new earliest time must wake one.
+            # The key says when a delayed job is due. Workers set a timer for the earliest such
+            # time, so a worker needs waking only if this key is now the earliest.
             return self._first_key(prefix + DUE) == key
         if name.startswith(WORKER) and key not in self._store.lease_of:
-            # A worker whose key has no lease is gone, so the jobs that it was running are free.
+            # A worker registers with a key under its lease. If that key is deleted or has no lease,
+            # the worker is gone, and others can take over any jobs that it was running.
             return bool(self._first_key(prefix + RUN + name[len(WORKER) :] + b"/"))
         return False
 

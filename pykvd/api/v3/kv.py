@@ -346,7 +346,11 @@ class KVService:
         *,
         fits: bool = False,
     ) -> None:
-        """Propose a queue worker's take. Its permissions are checked when it is applied."""
+        """Propose a *take*: a queue worker's write that ends its finished jobs and claims new ones.
+
+        `store/apply/taking.py` has the details. The caller's permissions for the keys are checked
+        only when the write is applied.
+        """
         caller = self._access.permit(call, "txn")
         check_txn(request, self._max_txn_ops)
         self._admission.check_size(write.request, caller)

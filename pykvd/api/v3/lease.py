@@ -152,7 +152,11 @@ class LeaseService:
         return response
 
     def _may_list_at_once(self, lease: Lease) -> bool:
-        """Whether this leader can list a lease's keys in one step: they are few and up to date."""
+        """Whether this member can list a lease's keys right now, without waiting or pausing.
+
+        The keys must be few and short, no write may be half applied, and the member must be a
+        leader that knows that its leases are up to date.
+        """
         return (
             len(lease.keys) <= _LISTED_AT_ONCE
             and sum(map(len, lease.keys)) <= _LISTED_AT_ONCE * ITEM_BYTES

@@ -40,8 +40,8 @@ TRANSFER_TIMEOUT_S: Final = 15.0
 class OverviewService:
     """The gRPC Overview service: the members' status, statistics and logs; leader transfer.
 
-    `status` describes this member as Maintenance.Status does. `console_url` says where it serves
-    the console, if it does.
+    `status` describes this member as Maintenance.Status does. `console_url` says where this member
+    serves the web console, if it does.
     """
 
     def __init__(

@@ -210,7 +210,8 @@ def make_overview(
 
 
 def _console_url(config: Config) -> str:
-    # This imports the HTTP server, without which a member starts sooner.
+    # Imported late, because it loads the HTTP server's modules, which would slow down the start of
+    # a member that does not need them.
     from pykvd.api.console.address import console_url  # noqa: PLC0415
 
     return console_url(config)

@@ -97,7 +97,8 @@ class TimelineService:
     async def _respond_with_times(
         self, call: Call, caller: Caller, revisions: list[int], newest: int
     ) -> None:
-        # An empty request only asks for the clock, or whether the server has this service.
+        # A request without revisions needs no permission to read: it only asks for the server's
+        # time, or tests whether the server has this service.
         if revisions:
             caller = self._access.permit(call, "times", self._access.permissions.check_any_read)
         times = pb.TimesResponse(now_ns=self._time_ns())

@@ -105,8 +105,8 @@ class ArchiveWriter:
         if found:
             self.timeline = found.id
         elif timelines or shared:
-            # Another timeline already has the number derived from the cluster's identity, so draw a
-            # random one.
+            # A timeline's number normally comes from the cluster's identity. An archived timeline
+            # that this store cannot continue already has that number, so draw a random one.
             self.timeline = self._begun._replace(number=self._machine.rng.getrandbits(32))
         else:
             self.timeline = self._begun

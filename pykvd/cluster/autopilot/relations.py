@@ -130,10 +130,10 @@ def _claims_place(own: MemberState, other: MemberState) -> bool:
 def copies(own: MemberState, reports: PeerReports) -> set[str]:
     """Return the identities of clusters that are copies of a cluster which still runs.
 
-    A cluster that descends from this member's cluster is a copy if the member that reports it also
-    still runs in this cluster. It is also a copy if this cluster has a leader, unless it may be a
-    successor that has yet to respond at its recorded URL. Copies that other members report count
-    too, even if they name this member's own cluster.
+    A cluster X that descends from this member's cluster is a copy if a member of X has the id of a
+    member that still runs in this cluster. X is also a copy if this cluster has a leader, unless X
+    claims a URL that this cluster has recorded: then X may be a successor that has yet to respond
+    there. Identities that other members report as copies count too, even this cluster's own.
     """
     states = [own, *(each for _, each in reports.states)]
     told = {identity for each in states for identity in each.copies}

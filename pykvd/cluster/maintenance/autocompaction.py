@@ -27,9 +27,9 @@ REVISION_INTERVAL = 300.0
 #: revision at each check: ten times an hour, or ten times per retention if that is shorter.
 SAMPLES = 10
 HOUR = 3600.0
-#: A pause between two writes counts as at most this fraction of the retention when the age of older
-#: history is computed. The stored times cannot tell a real pause from a forward jump of the clock,
-#: which must not make history expire early.
+#: The age of history is computed from the stored wall-clock times of writes. In those, a forward
+#: jump of the clock looks like a long pause between two writes, and would make history expire
+#: early. So a pause adds at most this fraction of the retention to the age.
 PAUSE_PART = 0.1
 #: Seconds for which the compaction at a start waits for the archive to save the history. After that
 #: the member serves, and compacts in the background.
@@ -76,8 +76,9 @@ class AutoCompactor(PeriodicTask):
         #: After `resume`, the revision that the stored revision times show to be overdue for
         #: compaction. It is compacted once this member leads.
         self._overdue: int | None = None
-        #: In mode `periodic`, a revision after which all history is younger than the retention by
-        #: the monotonic clock, whatever the wall clock says.
+        #: In mode `periodic`: all history after this revision is known to be younger than the
+        #: retention. That is measured by the monotonic clock, so it holds even if the wall clock
+        #: jumps.
         self._young_after: int | None = None
 
     def start(self) -> None:
@@ -103,9 +104,10 @@ class AutoCompactor(PeriodicTask):
         await self._compact_at_start(self._overdue)
 
     def expired(self) -> int:
-        """Return the revision that exceeds the retention now, with all pauses counted in full.
+        """Return the revision up to which history is older than the retention now.
 
-        A member compacts to that revision before it refuses a write for space.
+        A member compacts to that revision before it refuses a write for lack of space. So long
+        pauses between writes count in full towards the age here, despite `PAUSE_PART`.
         """
         revision = self._expired_at(self._local.machine.time_ns(), cuts_pauses=False)
         return revision if self._young_after is None else min(revision, self._young_after)
@@ -122,10 +124,11 @@ class AutoCompactor(PeriodicTask):
         await self._compact(revision)
 
     def _expired_at(self, time_ns: int, elapsed_s: float = 0.0, *, cuts_pauses: bool = True) -> int:
-        """Return the revision that exceeds the retention; 0 or less if none does.
+        """Return the revision up to which history is older than the retention; 0 or less if none.
 
-        The moment is `elapsed_s` seconds, by the monotonic clock, after the wall clock's `time_ns`.
-        While space is short, pauses between writes always count in full.
+        Ages are computed for the moment `elapsed_s` seconds after the wall-clock time `time_ns`.
+        With `cuts_pauses`, a long pause between writes counts only in part, since it may be a jump
+        of the clock (`PAUSE_PART`). While space is short, `cuts_pauses` is ignored.
         """
         if not self._retention:
             return 0
@@ -139,8 +142,8 @@ class AutoCompactor(PeriodicTask):
                 then = self._time_before(time_ns, age_ns)
             else:
                 then = time_ns - age_ns
-            # The wall clock may have been set back since `time_ns`. Take the earlier of the two
-            # cutoffs, which keeps more history.
+            # The wall clock may have been set back since `time_ns`. So compute the cutoff from the
+            # present time too, and use the earlier cutoff, which keeps more history.
             then = max(0, min(then, now - int(self._retention * 1e9)))
             revision = self._applier.revision_times.revision_at(then, newest, now)
             if revision is None:
@@ -150,9 +153,13 @@ class AutoCompactor(PeriodicTask):
         return 0
 
     def _time_before(self, time_ns: int, age_ns: int) -> int:
-        """Return the stored time that is `age_ns` before `time_ns`, with long pauses cut short."""
-        # Even under constant writes the stored times are over a second apart, so a gap of that size
-        # must count in full.
+        """Return the wall-clock time that is `age_ns` before `time_ns`.
+
+        A long pause between two writes counts only in part towards that age, since it may be a jump
+        of the clock (`PAUSE_PART`).
+        """
+        # The times of writes are stored at most once per RESOLUTION_NS, so even constant writes
+        # seem to have pauses of about that length. Those must count in full.
         longest = max(int(PAUSE_PART * self._retention * 1e9), 2 * RESOLUTION_NS)
         stored = chain(self._applier.revision_times.newest_first(), self._old_times.newest_first())
         for written in stored:

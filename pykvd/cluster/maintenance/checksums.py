@@ -40,8 +40,9 @@ HASH = "hash"
 COMPACTION = "compaction"
 TABLES = "tables"
 SHARED = "shared"
-#: A field in a request for TABLES. It promises that the sender only warns, and raises no alarm, if
-#: users, roles, leases or quotas differ. A member of 0.15.0 ignores a request without it.
+#: A field in a `tables` call. With it the caller promises only to log a warning, and to raise no
+#: alarm, if users, roles, leases or quotas differ. This release always sends it, because a member
+#: of 0.15.0 gives no checksums to a caller that does not.
 ONLY_WARNS = "only_warns"
 #: The most records in one slice that members compare: about half a millisecond of the store's
 #: thread.

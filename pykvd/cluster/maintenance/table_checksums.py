@@ -59,11 +59,11 @@ class TableChecksums(NamedTuple):
 
     @classmethod
     def from_fields(cls, fields: Mapping[str, int]) -> "TableChecksums":
-        """Build the checksums from another member's `_asdict` form, which may have more fields."""
+        """Build the checksums from another member's `_asdict()`, ignoring unknown fields."""
         return cls(**{name: fields[name] for name in cls._fields})
 
     def by_table(self) -> dict[str, int]:
-        """Return the checksums that prove a difference, by each table's name in the log."""
+        """Return the checksums without password hashes and TTLs, keyed by their names in logs."""
         return {
             "auth": self.auth_status,
             "users": self.users,

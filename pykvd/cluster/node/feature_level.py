@@ -29,9 +29,11 @@ def random_identity(rng: Random) -> str:
 class FeatureLevel:
     """Tells peers this member's feature level, and as leader raises the level of the cluster.
 
-    A cluster begins at level 1, and its leader raises it to `LOWEST` at once. A higher level waits
-    until every member is connected, supports it, and runs without --hold-level. A restored cluster
-    that has yet to serve waits only for a majority.
+    A feature level numbers the commands and formats that a cluster may use (`common/levels.py`). A
+    cluster begins at level 1, and its leader at once raises it to `LOWEST`, which all compatible
+    releases support. A higher level waits until every member is connected, supports that level, and
+    runs without --hold-level. In a restored cluster that has served no client yet, a majority of
+    the members is enough.
     """
 
     def __init__(
@@ -138,10 +140,12 @@ class FeatureLevel:
         return supported
 
     def _deciding(self, announced: list[Announcement | None]) -> list[Announcement | None]:
-        """Return the announcements of those members that must allow a higher level.
+        """Return the announcements of those members whose releases must support a higher level.
 
-        A restored cluster needs the level before its first write, to skip revisions, and some of
-        its members may start much later. Those are refused if their release is too old.
+        These are normally all members; None stands for one that is not connected. But a restored
+        cluster must jump to a higher revision before its first write, which needs a high level, and
+        some of its members may start much later. So there a connected majority decides, and a late
+        member is refused if its release is too old.
         """
         if not (self._recoveries.is_just_restored and self._local.membership.is_new):
             return announced
@@ -163,13 +167,15 @@ class FeatureLevel:
         if raft.role is not Role.LEADER or raft.status().changing:
             return
         if disputed is None and state.level == Level.V0_6 and len(self._members) > 1:
-            # The lease comparison reads every member's leases, so wait until all have announced
-            # themselves.
+            # Before it leaves this level, the cluster must find the leases in which its members
+            # differ (`lease_comparison.py`). That asks every member, so wait until all are
+            # connected.
             if all(announced):
                 self.comparison.start()
             return
-        # Reuse an identity that any member has announced: a store written by 0.2.0 lacks the
-        # cluster's identity even if the other members' stores have it.
+        # The command also sets the cluster's random identity. Reuse one that any member has
+        # announced: this member's store lacks it if 0.2.0 wrote that store, even though the other
+        # members may have it.
         identity = max(each.identity for each in announced if each) or random_identity(self._rng)
         with suppress(ProposalDropped):
             self._append(pb.LevelRequest(level=level, identity=identity, disputed_leases=disputed))

@@ -2,9 +2,9 @@
 
 The member appends the removal of every other member to its log, as if a majority had agreed.
 Everything else in the log stays, including entries not known to be committed, because the lost
-members may have acknowledged them. The cluster gets a new identity, because the lost members may
-come back with the old one. The cluster also skips revisions, because the lost members may have
-given out revisions that this member never saw.
+members may have acknowledged them. The cluster gets a new random identity, by which it is told
+apart from the lost members if they come back. It also jumps to a far higher revision, because the
+lost members may have given out revisions that this member never saw.
 """
 
 from pykvd.cluster.node.reconfigurer import as_conf_change
@@ -31,12 +31,13 @@ class RemovedMemberError(Exception):
 def expel_others(storage: Storage, identity: str, time_ns: int, *, holds_level: bool) -> None:
     """Remove all other members, if there are any, and give the cluster the new `identity`.
 
-    `time_ns` is the present time. With `holds_level` the cluster keeps its feature level, and may
-    then be unable to skip revisions.
+    `time_ns` is the present time, from which the cluster's next revision is computed. With
+    `holds_level` (--hold-level) the cluster's feature level is not raised; below level 7 the
+    revision does not jump.
 
     Call it before a node starts on the storage. The ids of the other members can never join again.
-    After a power failure only part of the records may be on disk; they take effect only when all
-    are there, and the next call writes the missing ones. Raises RemovedMemberError.
+    A power failure may leave only some of the new log records on disk; they take effect only when
+    all are there, and the next call writes the missing ones. Raises RemovedMemberError.
     """
     own = storage.identity.member_id
     members = _member_ids(storage)

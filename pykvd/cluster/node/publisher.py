@@ -44,17 +44,18 @@ class Publisher:
     async def offer_identity(self) -> None:
         """Propose a random identity for the cluster, which only a new cluster adopts.
 
-        Meanwhile a leader raises the feature level if it can, and a restored cluster skips the
-        revisions that other clusters may have given out.
+        In a restored cluster, the same command makes the store jump past all revisions that the old
+        cluster may have given out (`apply/recoveries.py`). While the command is in flight, the
+        leader raises the cluster's feature level if it can.
         """
         is_settled = self._local.identity and self._local.level >= HIGHEST
         if is_settled and not self._recoveries.is_just_restored:
             return
         await self._offer()
         if self._recoveries.is_just_restored:
-            # Offer again: the first offer may have been applied at the backup's old feature level,
-            # at which a cluster does not skip revisions. By now the leader has proposed a higher
-            # level, if it can.
+            # The revision has not jumped. The command may have been applied while the cluster still
+            # had the backup's feature level (`common/levels.py`), too low for the jump. By now the
+            # leader has proposed a higher level if it can, so propose the command again.
             await self._offer()
         if not self._feature_level.started:
             # Get the identity onto disk before the name is published: peers refuse a member that

@@ -1,8 +1,9 @@
 """Membership changes: proposes them one at a time, applies them, and updates the connections.
 
 If a change is no longer possible when it is applied, all members replace it with an empty one. A
-removed leader leads until a majority knows of its removal. If it loses the lead before that, it
-answers requests for votes until a member refuses it.
+removed leader leads until a majority knows of its removal. If it loses the lead before that, the
+others may need its vote. So it keeps running until a member that knows of the removal refuses its
+connection.
 """
 
 import asyncio

@@ -2,7 +2,8 @@
 
 The sender checks each page as it copies it (`mvcc/backend/copying.py`), and the receiver checks and
 indexes the file as it grows (`mvcc/incoming_snapshot.py`). The receiver installs the copy before it
-marks its log, so that after a crash the store is never behind the log.
+records the snapshot in its write-ahead log, so that after a crash the store is never behind the
+log.
 """
 
 import asyncio

@@ -1,17 +1,19 @@
 """Admits the writes that fit the quota and the disk, and asks `freeing` for room for the others.
 
-Every member watches its own file. A member without an operator also reserves disk space. The *spare
-room* is space above the quota for writes that lead to deletions, such as the claims that empty a
-queue. The store is *filling* from a moment below the quota until the next alarm.
+Each member checks its own store file against the quota, and raises the alarm NOSPACE if a write
+does not fit. A member that runs unattended (`server/unattended.py`) also preallocates disk space.
+The *spare room* is extra space above the quota for writes that lead to deletions, such as those by
+which workers claim, and so remove, the jobs of a queue.
 
 Invariants:
 
 - A write is admitted only below the quota, or within the spare room if it serves to free space.
-  Writes in flight are not counted yet, so the store may end somewhat above either.
-- The spare room begins at the quota or at `_full_at`, whichever is higher. `_full_at` rises only
-  while `_is_filling`, and under the alarm it can only fall: using the spare room never makes more
-  of it.
-- `_waiting` is the cost of the writes in `make_room`. It passes its limit by one write at most.
+  Writes in flight are not counted yet, so the store may end somewhat above either limit.
+- The spare room begins at the quota or, if higher, at `_full_at`, the size that the store had at
+  the alarm. `_full_at` rises only while `_is_filling`, which lasts from a moment below the quota
+  until the next alarm. So using the spare room never makes more of it.
+- `_waiting`, the bytes of the writes that wait in `make_room`, exceeds WAITING_BYTES_MAX by one
+  write at most.
 """
 
 from __future__ import annotations
@@ -105,7 +107,7 @@ class Space(PeriodicTask):
         _report(quota)
 
     def reserve_disk(self, wal: Wal) -> None:
-        """Preallocate disk space for writes, and free space also when the disk is short of it."""
+        """From now on, preallocate disk space for writes, and compact also if the disk is full."""
         self._reserve = Reserve(wal, self._backend)
         self._freeing.watches_disk = True
 
@@ -176,7 +178,7 @@ class Space(PeriodicTask):
             self._waiting -= cost
 
     def _fits(self, cost: int, *, spare: bool) -> bool:
-        """Return whether a write needs neither a compaction nor the alarm."""
+        """Return whether a write can be admitted without compacting or raising NOSPACE."""
         if spare and self._freeing.compacts_early and self._has_spare_room(cost):
             return True
         return not cost or (self._freeing.fits(cost) and not self._freeing.holds_writes)
@@ -202,9 +204,9 @@ class Space(PeriodicTask):
         It is called before a write uses that spare room.
         """
         self._note_use()
-        # Writes that free space may exceed the quota a little, counted from the store's size when
-        # NOSPACE was raised. A store that compacts early may never raise NOSPACE, so freeze that
-        # starting size here instead.
+        # The spare room is counted from the store's size at the alarm NOSPACE. With
+        # --early-compaction, the store drops history instead and may never raise that alarm. So fix
+        # the starting size here, or it would rise with each write into the spare room.
         if self._freeing.compacts_early:
             self._is_filling = False
 

@@ -1,11 +1,11 @@
 """Raises and lifts the alarm NOSPACE.
 
-Every member raises the alarm for its own file. Only the leader lifts alarms; the other members ask
-it to.
+A member raises the alarm when its own store file has no room for a write within the quota. Only the
+leader lifts alarms; the other members ask it to.
 
 Invariant: a member asks to lift its alarm only if its file is smaller than when the alarm was
-raised (`_raised_at`), and below the fraction SHORT of the quota. Otherwise the next write would
-raise the alarm again.
+raised (`_raised_at`), and below 80% of the quota (`SHORT`). Otherwise the next write would raise
+the alarm again.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _log = get_logger("quota")
 
 
 class SpaceAlarm:
-    """Owns this member's alarm NOSPACE; with `auto_disarm` it ends once there is room again."""
+    """Manages this member's alarm NOSPACE; `auto_disarm` lifts the alarm once there is room."""
 
     def __init__(
         self,
@@ -64,7 +64,8 @@ class SpaceAlarm:
     def start(self) -> None:
         """Adopt an alarm that was raised before a restart; call after the node has started."""
         if self.is_active():
-            # The store's size at that alarm is unknown; infinity stands for that.
+            # The store's size at that alarm is unknown. With infinity, any size counts as smaller,
+            # so the alarm can be lifted once the store is clearly below the quota.
             self._raised_at = math.inf
 
     def is_active(self) -> bool:
@@ -74,9 +75,10 @@ class SpaceAlarm:
     def may_disarm(self) -> bool:
         """Return whether this member's alarm is active although there is room again.
 
-        There is room if the file is clearly below the quota, and smaller than at the alarm. An
-        alarm that came from a large request, which did not fit although the file is small, stays
-        until the file shrinks. So does an alarm that a client has raised.
+        There is room if the file is clearly below the quota, and smaller than at the alarm. So if
+        one large request has raised the alarm while the file was small, the alarm stays until the
+        file shrinks. For an alarm that only a client has raised, `_raised_at` is 0, and the result
+        is False.
         """
         usage = self._usage
         return usage.size < min(self._raised_at, SHORT * usage.limit) and self.is_active()

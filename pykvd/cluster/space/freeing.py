@@ -1,9 +1,11 @@
 """Frees space in a member's store, by compacting its history and defragmenting its file.
 
 History is *expired* once it is older than the retention, and may then be compacted at any time. An
-*early compaction* drops younger history too, and happens only with --early-compaction.
+*early compaction* drops younger history too, and happens only with --early-compaction. The store's
+*capacity* is its quota, or less if the member also watches the disk and that has less room.
 
-Invariant: one task at a time compacts, under `_compacting`, and only that task sets `holds_writes`.
+Invariant: one task at a time compacts, under the lock `_compacting`, and only that task sets
+`holds_writes`, which makes other writes wait.
 """
 
 from __future__ import annotations
@@ -33,24 +35,27 @@ if TYPE_CHECKING:
 #: An automatic defragmentation copies the whole store, so it runs only if it frees at least this
 #: fraction of the quota.
 WORTH = 0.1
-#: An automatic defragmentation leaves this fraction of the quota free on the disk, for the log.
+#: An automatic defragmentation runs only if, beside its copy of the store, the disk keeps this
+#: fraction of the quota free for the write-ahead log.
 LOG_MARGIN = 0.1
 #: The pause after an automatic defragmentation, as a multiple of its duration. Copying the store
 #: thus takes under a tenth of the member's time.
 REST = 10
 #: Seconds before a failed defragmentation is retried; a full disk may be the cause.
 PAUSE_AFTER_FAILURE = 60.0
-#: Above this fraction of its capacity, the store compacts the older half of its history. The rest
-#: of the capacity is for the writes that arrive until the compaction has freed pages.
+#: With early compaction, the older half of the history is compacted once the store uses more than
+#: this fraction of its capacity. The rest of the capacity is for the writes that arrive until the
+#: compaction has freed pages.
 CROWDED = 0.7
 #: After an early compaction, the store must grow by this fraction of its capacity before the next.
-#: Otherwise a store that is crowded by live keys would compact at every check.
+#: Otherwise a store that is nearly full of live keys, which no compaction removes, would compact at
+#: every check.
 GROWTH = 0.05
-#: The fraction of the available disk space that counts as the store's capacity; the log and copies
-#: of the store need the rest.
+#: The store's capacity is at most this fraction of its file's size plus the free disk space. The
+#: write-ahead log and copies of the store need the rest.
 DISK_SHARE = 0.5
-#: The store's least capacity in bytes, however full the disk is: a smaller store is not what fills
-#: a disk.
+#: A full disk never lowers the store's capacity below this many bytes: compacting so small a store
+#: would lose history and free next to nothing.
 CAPACITY_MIN_BYTES = 16 << 20
 
 _log = get_logger("quota")
@@ -100,7 +105,8 @@ class Freeing:
     def fits(self, cost: int) -> bool:
         """Return whether a write of `cost` bytes fits the quota without a compaction.
 
-        The file's free pages count as room, except where only an operator frees space, as in etcd.
+        Free pages inside the file count as room if this member defragments or compacts early by
+        itself. Otherwise the file's whole size counts against the quota, as in etcd.
         """
         usage = self._usage
         taken = usage.used if self._defragments or self.compacts_early else usage.size
@@ -140,8 +146,8 @@ class Freeing:
         """Return whether an early compaction is due, so that no write has to wait for one."""
         used = self._backend.size_in_use
         self._compacted_to = min(self._compacted_to, used)
-        # While a compaction is freeing pages, perhaps one that another member has proposed, the
-        # size does not show whether more history must go.
+        # A compaction frees its pages gradually. While one is at work, perhaps one that another
+        # member has proposed, the size does not yet show whether another is needed.
         if not self.compacts_early or self._compacting.locked() or self._is_sweeping():
             return False
         capacity = self._capacity()
@@ -174,7 +180,8 @@ class Freeing:
         return self._sweeper.sweeping or self._backend.removing
 
     def _may_compact(self, revision: int) -> bool:
-        # A migration replays the compactions of its source, and allows no others.
+        # While `pykvctl migrate-from` copies another cluster into this one, it repeats that
+        # cluster's compactions here, and no other compaction is allowed.
         is_new = revision > max(1, self._store.compact_revision)
         return is_new and not self._applier.migration.active
 
@@ -185,7 +192,7 @@ class Freeing:
         await self._compact(revision)
 
     async def _compact_early(self, part: float) -> None:
-        """Compact the older `part` of the revisions, whatever their age."""
+        """Compact the oldest revisions, even unexpired ones; `part` is the fraction to drop."""
         used = self._backend.size_in_use
         revision = self._store.revision_before(int((1 - part) * self._store.kept_revisions))
         if self._may_compact(revision):
@@ -219,8 +226,8 @@ class Freeing:
         if not self._defragments or not self._usage.is_short() or self._sweeper.sweeping:
             return
         if self._wasted_bytes() >= WORTH * self._usage.limit:
-            # The log grows during the copy, and a full disk would stop the member, unless its log
-            # has a reserve.
+            # The write-ahead log grows during the copy, and a full disk would stop the member. So
+            # leave a margin, unless disk space is preallocated for the log (`watches_disk`).
             margin = max(SPARE_BYTES, int(LOG_MARGIN * self._usage.limit))
             await self._defragment(margin=0 if self.watches_disk else margin)
 
@@ -236,8 +243,8 @@ class Freeing:
         if not (self._applier.space_exceeded and backend.removed_records):
             return free_pages
         # Removing small records from between live ones frees no page, so `free_pages` misses that
-        # waste. Estimate it from the share of removed records. That estimate is rough, so it is
-        # used only while writes are stopped anyway.
+        # waste. Estimate it from the share of removed records. That estimate is rough, and a
+        # needless defragmentation slows writes. So use it only while NOSPACE stops writes anyway.
         records = backend.removed_records + len(self._store.index.live)
         return max(free_pages, backend.size * backend.removed_records / records)
 

@@ -88,8 +88,9 @@ class HistoryWarning(PeriodicTask):
     """Logs a warning when uncompacted history threatens to fill the quota, disk or memory.
 
     It runs on a member without automatic compaction. A `quota` of 0 leaves the disk as the limit.
-    History cannot fill the quota of a member that `compacts_early`. `memory` returns the bytes that
-    the process uses, and the bytes that are left for it.
+    With `compacts_early` (--early-compaction) the member drops history when space is short, so
+    history cannot fill the quota. `memory` returns the bytes that the process uses, and the bytes
+    that are left for it.
     """
 
     def __init__(

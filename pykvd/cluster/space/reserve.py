@@ -154,7 +154,7 @@ def _allocate(path: Path, size: int) -> bool:
 
 
 def _shrink_allocation(path: Path, size: int) -> None:
-    """Shrink the space preallocated past a file's end to `size`, if that frees `CREDIT_BYTES`."""
+    """Shrink the space preallocated past a file's end to `size` bytes, unless that frees little."""
     with suppress(OSError):
         status = path.stat()
         if status.st_blocks * _BLOCK_BYTES > status.st_size + size + CREDIT_BYTES:

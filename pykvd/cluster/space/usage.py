@@ -26,5 +26,5 @@ class Usage:
         return self._backend.size_in_use + self._backend.uncommitted_bytes
 
     def is_short(self) -> bool:
-        """Return whether this member's quota is nearly used up, or any member has NOSPACE."""
+        """Whether this member's quota is nearly used up, or any member has the alarm NOSPACE."""
         return self._applier.space_exceeded or self.size >= SHORT * self.limit

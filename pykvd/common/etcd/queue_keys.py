@@ -11,11 +11,14 @@ from typing import Final
 CLAIMS: Final = b"__claims/"
 DELAYS: Final = b"__delays/"
 FAILED: Final = b"__failed/"
-#: A queue's prefix may begin with a client's namespace. A member cannot know where that ends, so it
-#: tries every length up to this one. The work for an item grows with the square of this length.
+#: The longest queue prefix that members interpret, in bytes. A prefix may begin with a client's
+#: namespace, after which CLAIMS or DELAYS is inserted to form an item's bookkeeping keys. A member
+#: cannot know where the namespace ends, so it tries every position. The work for an item thus grows
+#: with the square of the prefix's length.
 PREFIX_MAX: Final = 512
-#: With one of these watch filters, an idle worker gets an event only when there is work for it;
-#: etcd ignores them. Workers of 0.15.0 use the first on `NAME/`, later ones the second on `NAME#/`.
+#: Numbers of watch filters that pykvd adds to etcd's; etcd ignores them. With one, an idle worker
+#: gets an event only when there is work for it. For the queue NAME, workers of 0.15.0 watch `NAME/`
+#: with FREE_ITEMS, and later ones watch `NAME#/` with QUEUE_WORK.
 FREE_ITEMS: Final = 100
 QUEUE_WORK: Final = 101
 
@@ -55,7 +58,9 @@ def nested_folder(name: bytes) -> bytes:
 def item_keys(key: bytes) -> list[bytes]:
     """Return the keys of the items that a change of `key` may make available to workers.
 
-    These are `key` itself and, if `key` is a claim or a delay, the item that it hides.
+    In the queues of releases up to 0.15.0, an item is unavailable while a key exists that equals
+    the item's key with `__claims/` or `__delays/` inserted. So the result has `key` itself and, if
+    `key` has such a part, `key` without it.
     """
     if b"__" not in key:
         return [key]

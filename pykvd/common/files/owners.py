@@ -4,8 +4,9 @@ The user could swap any name in that directory for a link to another file. So ow
 only through descriptors of files that this process has created, and links are checked before they
 are followed. A server changes no owner, and for users other than root nothing here has an effect.
 
-On the way to files that it gives to a user, root follows another user's symbolic link only if that
-leads to the same user's own files. Under `sudo`, the caller's links count as root's.
+In the path of a file that it will give away, root follows a symbolic link that it does not own only
+if the link's owner also owns the link's target. Links of the user who ran `sudo` count as root's
+own.
 """
 
 import errno

@@ -218,7 +218,7 @@ def prefixes(facts: Facts) -> Iterator[Finding]:
 
 
 def _prefix_of(label: str) -> bytes:
-    """Decode a metric's label: a prefix in Go's quoting, escaped again for Prometheus."""
+    """Decode a key prefix from a metric's label, where it is Go-quoted and then escaped again."""
     return unquote(re.sub(r"\\(.)", r"\1", label).encode())
 
 

@@ -86,8 +86,9 @@ def _ends(member: MemberFacts) -> Iterator[_End]:
             for labels, expires in needed_cas
             if labels.get("flag") == flag
         ]
-        # A file of trusted CAs may still hold an old, unused CA after a rotation. So warn only of
-        # the CA that expires last, unless the member reports which CAs are in use.
+        # Use the CAs that the member reports as in use. Without that report, use the CA in a file
+        # of trusted CAs that expires last, since after a rotation the file may still hold an old,
+        # unused one. In any other file, the first certificate to expire counts.
         decisive = max(dates) if "trusted-ca" in flag else min(dates)
         yield min(needed, default=_End(decisive, which, advice))
 

@@ -45,8 +45,10 @@ class Application:
             return
         if self._origins is not None:
             exchange.add_headers(self._origins.headers(head))
-            # Browsers send an Origin for a page's own scripts too. Behind a proxy that hides the
-            # Host header these must still load, so that the page can show the refusal of its calls.
+            # Serve the files below `home`, the web console, to any origin. Browsers send an Origin
+            # header even for a page's own scripts, and behind a proxy that rewrites the Host header
+            # that origin looks foreign. The scripts must still load, so that the page can tell the
+            # user why its API calls are refused.
             is_own_file = self._home and head.method == "GET" and head.path.startswith(self._home)
             if not is_own_file and (refusal := self._origins.refusal(head)):
                 exchange.respond(refusal)

@@ -19,7 +19,8 @@ _ALLOWED: Final = (
 )
 _ALLOWED_TO_ALL: Final = (*_ALLOWED, ("Access-Control-Allow-Origin", ANY))
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
-#: The most refused origins that are logged; any client can invent further ones.
+#: At most this many different refused origins are logged, or a client could fill the log and memory
+#: with made-up ones.
 LOGGED_MAX: Final = 100
 
 _log = get_logger("http")
@@ -46,8 +47,9 @@ class Origins:
         """Return the error response to a request from a foreign origin, else None.
 
         The server must refuse such a request itself. Browsers send some requests before they check
-        the CORS headers, which is too late for a write, and for a WebSocket they never check.
-        A page cannot read the refusal, so its advice is also logged, once for each origin.
+        the CORS headers, which is too late for a write, and for a WebSocket they never check. The
+        browser hides the response from the refused page, so the response's advice is also logged,
+        once for each origin.
         """
         origin = head.headers.get("origin")
         if origin is None or self._allows_all:

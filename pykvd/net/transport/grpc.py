@@ -35,7 +35,7 @@ _GZIP_WINDOW_BITS: Final = 16 + zlib.MAX_WBITS
 _MAX_GZIP_MEMBERS: Final = 64
 """The most gzip members (concatenated streams) in one message.
 
-Each costs a copy of the rest of the message, so thousands would block the event loop.
+Decompressing each member copies the rest of the message, so thousands would block the event loop.
 """
 _RESERVED: Final = frozenset({"te", "content-type"})
 

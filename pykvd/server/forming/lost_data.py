@@ -28,9 +28,10 @@ _log = get_logger("bootstrap")
 async def check_archive(
     archive: Archive, bootstrap: Bootstrap, config: Config, on_wait: Callable[[str], None]
 ) -> None:
-    """Raise BootstrapError unless the archive shows that the server may start empty.
+    """Raise BootstrapError unless the backup archive shows that the server may start empty.
 
-    That takes as long as the listing does; `on_wait` is told what the start waits for meanwhile.
+    Listing the archive may take long, so `on_wait` first gets a text that says what the server is
+    waiting for.
     """
     ids = {bootstrap.identity.cluster_id, cluster_id(each.id for each in bootstrap.members)}
     _log.info(_WAITING)
@@ -49,7 +50,7 @@ async def check_archive(
 
 
 def _refusal(archive: Archive, cluster_ids: set[int], config: Config) -> str:
-    """Return why an empty server must not start; empty if it has lost no archived keys.
+    """Return why a server without data must not start, or "" if the archive has no keys of it.
 
     `cluster_ids` are the ids under which the archive may know this server.
     """

@@ -162,7 +162,10 @@ class PeerPoller:
         return [url for each in others for url in each.peer_urls]
 
     def _absent_urls(self) -> list[str]:
-        """Return the URLs of members without a connection; one may have run --force-new-cluster."""
+        """Return the peer URLs of the members to which this member has no connection.
+
+        They are worth polling, since one may have formed its own cluster by --force-new-cluster.
+        """
         others = (e for e in self._local.membership.in_order() if e.id != self._local.member_id)
         absent = (each for each in others if self._peers.connected_since(each.id) is None)
         return [url for each in absent for url in each.peer_urls]

@@ -377,7 +377,10 @@ class Applier:
         return (yield from txn.run_in_steps(self.store, branch, self._writer, budget))
 
     def _take(self, request: TakeOp, budget: Budget) -> Work[list[bytes]]:
-        """Apply a queue worker's take like a Txn, but delete all its keys in one operation."""
+        """Apply a queue worker's write that ends finished jobs and claims new ones (`taking.py`).
+
+        It runs like a Txn, except that all keys in `request.deleted` are deleted in one operation.
+        """
         ops = request.success
         txn.check_ops(self.store, ops[request.moved :], [], self._writer, None)
         if self.quotas.by_prefix:
@@ -387,8 +390,9 @@ class Applier:
         self._writer.delete(request.deleted)
         branch = txn.Branch(succeeded=True, ops=ops, nested=[])
         pieces = yield from txn.run_in_steps(self.store, branch, self._writer, budget)
-        # The response's first piece is the field `succeeded`. Replace the pieces of the marker
-        # puts, which follow it, by the response that `taking` has prepared.
+        # `pieces` has the encoded field `succeeded`, and then the operations' responses. The first
+        # `request.moved` operations are puts that mark jobs as running. The worker needs those jobs
+        # instead of the puts' responses, so insert `request.response`, which has them.
         rest = pieces[1 + request.moved :]
         del pieces[1:]
         budget.keep(pieces, request.response)
@@ -404,8 +408,8 @@ class Applier:
             return None
         if store.gaps.all:
             for op in ranges_of(request.success + request.failure):
-                # Leave a read of a revision that a restore has skipped to `read_in_steps`, which
-                # alone has the check that refuses it.
+                # A restore jumps over revisions, which cannot be read (`gaps.py`). Only
+                # `read_in_steps` refuses a read of such a revision, so leave the request to it.
                 if store.gaps.end_of(op.revision):
                     return None
         if txn.is_small(store, request):
@@ -553,13 +557,17 @@ class Applier:
         return b""
 
     def _recover(self, skip: Skip) -> None:
-        # Skip no revisions during a migration, whose revisions must equal those of its source.
+        # A restored or force-recovered cluster jumps to a higher revision here (`recoveries.py`).
+        # But it must not while `migrate-from` copies another cluster into it, since its revisions
+        # must then equal that cluster's.
         if self.cluster.level < Level.V0_16 or self.migration.active:
             return
         revision = self.store.revision
         if not skip.restored:
             self.recoveries.begin(revision + BUMP_REVISION, skip.clock)
-        # Each member of a restored cluster asks for the skip, and only the first request counts.
+        # Each member of a restored cluster proposes the jump to a higher revision when it starts.
+        # Obey only the first proposal: the one that finds the store still at the restored revision,
+        # before any client was served.
         elif skip.restored == revision > self.recoveries.last.revision and self.membership.is_new:
             self.recoveries.begin(revision, skip.clock)
 

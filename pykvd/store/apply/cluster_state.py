@@ -17,12 +17,18 @@ NO_MEMBER: Final = 0
 
 
 class Skip(NamedTuple):
-    """Asks a restored or forced cluster to skip revisions that the old one may have used."""
+    """Asks a cluster to jump past all revisions that its lost predecessor may have given out.
+
+    It is proposed after a restore or --force-new-cluster; see `recoveries.py`.
+    """
 
     clock: int
     """The proposer's wall-clock time, converted by `recoveries.clock_revision`."""
     restored: int = 0
-    """The revision at which a restored store must still be for the skip; 0 in a forced cluster."""
+    """After a restore, the store's revision; the request is ignored once that has changed.
+
+    It is 0 after --force-new-cluster.
+    """
 
 
 def identity_request(
@@ -34,7 +40,7 @@ def identity_request(
 
 
 def skip_in(request: rpc.Member) -> Skip | None:
-    """Return the `skip` that was given to `identity_request`."""
+    """Return the `Skip`, if any, that `identity_request` has encoded in the field `clientURLs`."""
     return Skip(*map(int, request.clientURLs)) if request.clientURLs else None
 
 

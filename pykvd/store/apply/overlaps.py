@@ -42,7 +42,10 @@ def overlaps_in_steps(ops: list[Op], budget: Budget) -> Work[None]:
 
 
 def _is_plainly_distinct(ops: list[Op]) -> bool:
-    """Whether no key of a put occurs in another write at any level; False if that needs sorting."""
+    """Whether one pass proves that no key that is put is also put or deleted elsewhere in `ops`.
+
+    Nested transactions count too. False only means that the full check is needed.
+    """
     puts: list[bytes] = []
     deleted: list[bytes] = []
     deletes_range = False

@@ -1,10 +1,11 @@
 """Lets a recovered cluster begin above all revisions that an earlier cluster has given out.
 
-A cluster is *recovered* if it was restored from a backup, or forced from one survivor. Its data
-cannot show which revisions the lost cluster used, or an earlier recovery from the same data. So the
-log entry that gives the cluster its identity also carries the proposer's wall-clock time, converted
-to a revision, and the store skips to that revision. The clock advances by 100,000 revisions a
-second, faster than any cluster writes.
+A cluster is *recovered* if it was restored from a backup, or made from one surviving member by
+--force-new-cluster. Its data cannot show which revisions the lost cluster went on to use, nor which
+an earlier recovery from the same data has used. So one of its first log entries carries the
+proposer's wall-clock time, converted to a revision, and the store *skips*, that is jumps, to that
+revision. The converted time, called the *clock*, advances by 100,000 revisions a second, faster
+than any cluster writes.
 """
 
 from collections.abc import Callable, Mapping
@@ -17,7 +18,8 @@ from pykvd.store.mvcc.tables import META_TABLE, RECOVERY_KEY, RESTORED_KEY
 
 #: 2026-01-01 in nanoseconds since the Unix epoch.
 _EPOCH_NS = 1_767_225_600 * 10**9
-#: At this rate revisions stay below 10**14 until 2057, so that even Lua prints them exactly.
+#: Nanoseconds per revision of the clock. At this rate revisions stay below 10**14 until 2057, so
+#: even clients in Lua, which prints 14 digits of a number, show them exactly.
 _NS_PER_REVISION = 10_000
 
 
@@ -40,10 +42,11 @@ class Recovery(NamedTuple):
     def followed_by(self, floor: int, clock: int) -> "Recovery":
         """Return the next recovery of the same data, which begins at `floor` or higher.
 
-        A recovery usually begins at the clock. But for some hours after one recovery, the floor of
-        the next is ahead of the clock, and two separate recoveries would both begin at that floor
-        and share revisions. So the floor also advances with time, at half the clock's rate, until
-        the clock overtakes it.
+        A recovery usually begins at `clock`. But it must also begin at least BUMP_REVISION above
+        the previous one, `self`, and for some hours that minimum is ahead of the clock. Two
+        recoveries from the same data in those hours would both begin at the minimum, and share
+        revisions. So the minimum also advances with time, at half the clock's rate so that the
+        clock overtakes it.
         """
         clock = max(clock, self.clock)
         if self.revision:
@@ -52,7 +55,10 @@ class Recovery(NamedTuple):
 
 
 class Recoveries:
-    """Applies recoveries to a store. `end_write` ends a write, and tells the watchers of it."""
+    """Applies recoveries to a store.
+
+    The callback `end_write` completes the store's current write, and sends its events to watchers.
+    """
 
     def __init__(self, store: Store, end_write: Callable[[], None]) -> None:
         self._store = store
@@ -69,13 +75,17 @@ class Recoveries:
     def is_just_restored(self) -> bool:
         """Whether the store is still at the revision to which a restore has raised it.
 
-        Members can disagree on this, because they may have been restored by different releases. So
-        applying an entry must not depend on it.
+        Members can disagree on this, because a restore by an older release does not record that
+        revision. Applying a log entry must give the same result on all members, so it must not use
+        this property.
         """
         return self._bumped_to == self._store.revision
 
     def begin(self, floor: int, clock: int) -> None:
-        """Skip to a recovered cluster's first revision, and record the gap (see `gaps.py`)."""
+        """Skip to a recovered cluster's first revision, at least `floor`, and record the recovery.
+
+        The skipped revisions then count as compacted (`mvcc/gaps.py`).
+        """
         store = self._store
         before = store.revision
         self.last = self.last.followed_by(floor, clock)

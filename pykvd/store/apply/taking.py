@@ -1,9 +1,10 @@
-"""Works out what a *take* changes: a worker's write that ends finished jobs and takes new ones.
+"""Works out what a *take* changes: a queue worker's write that ends jobs and claims new ones.
 
-`Take` in protos/writes.proto describes the request. A job has a payload and one *marker*, a small
-key whose prefix shows the job's state. The request's Txn gives only the prefixes of those keys, and
-this module finds the keys in the store. All members must compute the same result, so changing it
-needs a feature level above 7.
+`Take` in protos/writes.proto describes the request. A job has a payload, under the prefix `jobs`,
+and one *marker*, a small key whose prefix shows the job's state: `ready` or `running`. The
+request's Txn gives only these three prefixes, as the keys of its first operations, and this module
+finds the jobs' keys in the store. All members must compute the same result, so a change of the
+result needs a new feature level (`common/levels.py`).
 """
 
 from typing import Final, NamedTuple
@@ -18,12 +19,13 @@ from pykvd.store.mvcc.reads import encode_totals, op_header, op_prefix
 from pykvd.store.mvcc.record import parse
 from pykvd.store.mvcc.store import Store
 
-#: The most jobs that one take may end, and the most that it may take.
+#: The most jobs that one take may end, and the most that it may claim.
 JOBS_MAX: Final = 256
-#: The most comparisons of a take. They are evaluated without a pause for other requests.
+#: The most comparisons in a take's Txn. They must be few, because other requests wait while they
+#: are evaluated.
 COMPARISONS_MAX: Final = 8
-#: A take stops before the job that would bring the keys and values that it reads and writes above
-#: this size. The first job is always taken.
+#: A take claims no further job if the keys and values that it reads and writes would then exceed
+#: this many bytes. It always claims the first job, however large.
 BYTES_MAX: Final = 512 << 10
 
 
@@ -32,13 +34,13 @@ class Template(NamedTuple):
 
     ready: bytes
     jobs: bytes
-    #: Empty if the take deletes the jobs instead of marking them as running.
+    #: The prefix of the running jobs' markers; empty if the take deletes the jobs that it claims.
     running: bytes
     rest: list[Op]
 
     @property
     def prefixes(self) -> list[bytes]:
-        """The prefixes of all keys that the take itself changes."""
+        """The prefixes under which the take changes jobs and their markers."""
         return [each for each in (self.ready, self.jobs, self.running) if each]
 
 
@@ -58,7 +60,8 @@ def is_valid(template: Template, request: TxnOp, take: Take) -> bool:
         return False
     if len(request.compare) > COMPARISONS_MAX or any(each.range_end for each in request.compare):
         return False
-    # In sorted order, a prefix is directly followed by a key that begins with it, if there is one.
+    # No prefix may begin with another. If one does, then so do two that are neighbours in sorted
+    # order, so it is enough to compare neighbours.
     prefixes = sorted(template.prefixes)
     if any(map(bytes.startswith, prefixes[1:], prefixes)):
         return False
@@ -70,13 +73,16 @@ def is_valid(template: Template, request: TxnOp, take: Take) -> bool:
 
 
 def finished_bytes(template: Template, take: Take) -> int:
-    """The size of the keys that ending the finished jobs deletes."""
+    """The total bytes of the keys that the take deletes for the jobs in `take.finished`."""
     prefixes = len(template.jobs) + len(template.running)
     return len(take.finished) * prefixes + 2 * sum(map(len, take.finished))
 
 
 def check_prefixes(auth: AuthStore, caller: Caller, template: Template) -> None:
-    """Raise unless the caller may use the whole prefixes, so that a refusal reveals no key."""
+    """Raise unless the caller may access all keys under the take's prefixes.
+
+    If only the keys of the jobs found were checked, a refusal would reveal that such keys exist.
+    """
     for prefix in (template.ready, template.jobs):
         auth.check_read(caller, prefix, prefix_end(prefix))
     for prefix in template.prefixes:

@@ -1,9 +1,10 @@
-"""Decides which snapshots a pruning may rely on, for the leader and for `backup prune`.
+"""Decides whether a snapshot is sound, so that the backups before it may be pruned (deleted).
 
-A snapshot counts as good only after it has been read back whole. If objects are due for deletion
-and no remaining snapshot is known to be good, the leader reads the newest one: downloads cost
-money, and that snapshot stays longest. For an archive in a directory, and for the command, the
-snapshot at the start of the retention window is read instead.
+Both the leader and `pykvctl backup prune` prune. A snapshot counts as good only after it has been
+read back whole. The command, and the leader of an archive in a directory, read the snapshot at the
+start of the retention window. Downloads from an object store cost money, so there the leader reads
+only if no remaining snapshot is known to be good. It then reads the newest one, which will remain
+longest.
 
 If the object store denies reads, the pruning trusts unread snapshots. Otherwise such an archive
 would grow for ever.
@@ -36,7 +37,10 @@ class SnapshotReads:
         self._size_max = inf
 
     def end_reads(self, above_bytes: float = 0) -> None:
-        """Make reads of snapshots larger than `above_bytes` raise ReadEndedError; for a stop."""
+        """Abort reads of snapshots larger than `above_bytes`, so that a member can stop promptly.
+
+        Such reads, present and future, raise ReadEndedError.
+        """
         self._size_max = above_bytes
 
     def check(self, snapshot: Archived, *, whole: bool = True, again: bool = False) -> Finding:

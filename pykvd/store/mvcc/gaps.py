@@ -1,18 +1,20 @@
 """The revisions that restores have skipped, because the old cluster may have given them out.
 
 A restore takes the store from the backup's revision S to a far higher revision R with two ordinary
-records. At R-1 it puts a *marker*, a key whose value is S, and at R it deletes the marker. So the
-history up to S stays, no format changes, and a release that knows no gaps still starts at R.
+records. At R-1 it puts a *marker*, a key whose value is S, and at R it deletes the marker. The
+revisions from S+1 to R-3 are the *gap*. The history up to S stays, and the file format is
+unchanged, so even an older release starts at R.
 
     ... S | S+1 ... R-3 | R-2 | R-1 | R | R+1 ...
           |   the gap   |       put   delete
 
 The revisions of the gap count as compacted, with the compact revision R-2: a client that asks for
-one has seen data that are lost. S+1 is among them, because Go's client resumes a watch without
-events at the revision that it has seen last.
+one may have seen data that are lost. Even S+1 counts, although a client that saw only S may ask for
+it. If a watch has had no events, Go's client resumes it at the last revision seen, not the next. So
+a request for S+1 may come from a client that saw the lost S+1.
 
-A recovered cluster skips revisions in the same way when it starts (`apply/recoveries.py`). Two gaps
-without a write between them count as one.
+A cluster also skips revisions in this way at its first start after a restore or --force-new-cluster
+(`apply/recoveries.py`). Two gaps without a write between them count as one.
 """
 
 from typing import NamedTuple
@@ -57,7 +59,7 @@ class Gaps:
             self.add(gap)
 
     def add(self, gap: Gap) -> None:
-        """Add the newest gap, and join it to the one before if that ends where it begins."""
+        """Add the newest gap; join it to the previous gap if no client has written between them."""
         if self.all and self.all[-1].restored == gap.before:
             gap = Gap(self.all.pop().before, gap.after)
         self.all.append(gap)

@@ -42,7 +42,8 @@ CHURN_KEPT: Final = 50_000
 #: Searching this many churn events (creations and deletions of keys) takes about as long as looking
 #: up one key at an old revision.
 CHURN_EVENTS_PER_KEY: Final = 4
-#: Up to this many keys are deleted one by one, which is then faster than the bulk deletion.
+#: A deletion of at most this many keys removes them one by one, which for so few is faster than the
+#: code for bulk deletions.
 _FEW_KEYS: Final = 4
 _NO_IDS: Final[list[int]] = []
 

@@ -158,10 +158,11 @@ class TxnOp:
 
 
 class TakeOp(TxnOp):
-    """The Txn that a queue worker's take stands for (`store/apply/taking.py`).
+    """A queue worker's write that ends finished jobs and claims new ones (`apply/taking.py`).
 
-    It deletes the live keys `deleted`, puts the `moves`, and then runs the `rest`. `response`
-    stands for the responses of the deletions and moves.
+    It deletes the existing keys `deleted`. Then it runs `moves`, the puts that mark the claimed
+    jobs as running, and `rest`, the request's other operations. In the Txn's response, `response`
+    replaces the results of the deletions and of `moves`; it holds the claimed jobs.
     """
 
     __slots__ = ("deleted", "moved", "response")

@@ -354,8 +354,8 @@ class RangeReader:
     def _passing(self, page: Page) -> Generator[list[bytes], None, Page]:
         """The part of a page that passes the filters."""
         keys, entries = page
-        # A record id contains the key's mod revision, so filter by that first, and read rows only
-        # for the keys that remain.
+        # The id of a key's record contains its mod revision, so that filter needs no read. Apply it
+        # first, and look up the create revisions only of the keys that remain.
         low, high = self._mod_bounds
         kept = [at for at, each in enumerate(ids_of(entries)) if low <= each >> MAIN_SHIFT <= high]
         rows = yield from self.rows(([keys[at] for at in kept], [entries[at] for at in kept]))

@@ -58,8 +58,9 @@ def check_range(request: RangeOp) -> None:
 def check_revision(store: Store, revision: int, *, is_replicated: bool = False) -> None:
     """Raise the API's error for a revision that cannot be read; 0 is the newest.
 
-    A replicated command may read a revision that a restore has skipped. Logs of 0.14 may have such
-    commands, and must replay with the same result.
+    A revision that a restore has jumped over counts as compacted, except for a command from the
+    Raft log (`is_replicated`). Release 0.14 let such commands read it, and its logs must replay
+    with the same results.
     """
     if revision == 0:
         return

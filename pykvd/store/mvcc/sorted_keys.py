@@ -6,11 +6,12 @@ from itertools import pairwise
 
 from sortedcontainers import SortedList
 
-#: Rebuilding a sublist of n keys takes about as long as n / _SPLICED_SHARE single insertions or
-#: removals.
+#: `SortedList` keeps its keys in sublists. Rebuilding a sublist of n keys takes about as long as n
+#: / _SPLICED_SHARE single insertions or removals.
 _SPLICED_SHARE = 32
-#: A count adds up the lengths of at most this many sublists. For more it uses the library's tree of
-#: positions, which every later insertion and removal then has to update.
+#: To count the keys in a range, the lengths of at most this many of `SortedList`'s sublists are
+#: added up. A longer range uses `SortedList`'s index of positions. That is avoided if possible,
+#: because once the index is built, every insertion and removal has to update it.
 _SUMMED_MAX = 256
 
 

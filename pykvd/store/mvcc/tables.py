@@ -68,12 +68,12 @@ QUOTA_BORROWED_KEY = b"quota_borrowed/"
 #: Table `meta`, from format 4 on: this name followed by a client writer's id holds the outcome of
 #: that writer's last write (`apply/receipts.py`).
 RECEIPT_KEY = b"receipt/"
-#: Table `meta`: the revision to which the last restore raised the store, in decimal; absent after
-#: an exact restore.
+#: Table `meta`: the revision to which the last restore raised the store, in decimal. It is absent
+#: if the cluster is not to raise the revision again when it starts (`apply/recoveries.py`).
 RESTORED_KEY = b"restored_to"
 #: Table `meta`, from format 7 on: two decimal numbers with a space between them. They are the
-#: revision at which the last recovered cluster began, and its `clock_revision` at that moment
-#: (`apply/recoveries.py`).
+#: revision at which the cluster began after its last restore or --force-new-cluster, and the
+#: wall-clock time of that moment, converted to a revision (`apply/recoveries.py`).
 RECOVERY_KEY = b"recovery"
 
 

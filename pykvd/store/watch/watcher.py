@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 #: `may_match` checks at most this many groups of watchers, which takes about a millisecond; with
 #: more it assumes a match.
 SEARCHED_MAX = 10_000
-#: The dict of prefixes holds at most this many different lengths. Each length costs one look-up per
-#: key, and this many look-ups cost about as much as a search of the tree.
+#: The prefixes in the dict have at most this many different lengths. To match a changed key, each
+#: length costs one look-up, and this many look-ups cost about as much as a search of the tree.
 PREFIX_LENGTHS_MAX = 32
 
 

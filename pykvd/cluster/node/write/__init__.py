@@ -1,10 +1,13 @@
 """The write path: batches commands into Raft entries, and applies the committed entries.
 
-A write passes `proposal`, `proposals`, Raft, `apply_queue`, `writes` and `batches`.
+A write passes through the modules `proposal` and `proposals`, then Raft, and then `apply_queue`,
+`writes` and `batches`.
 
-A member has two entries in flight, and up to 20 small ones on slow disks or links. Raft repeats the
-entries that a connection loses (`pykvd.raft.forwarding`).
+A member has at most two entries proposed but not yet applied, or up to 20 small ones if disks or
+links are slow. If a connection loses an entry on its way to the leader, Raft sends it again
+(`pykvd.raft.forwarding`).
 
-Only the leader of a proposal's term accepts it. So a member that applies the first entry of a later
-term knows which of its proposals are in no log, and proposes those again; none takes effect twice.
+A proposal names the term in which it was made, and only that term's leader accepts it. So once a
+member has applied an entry of a later term, its older proposals that are still unapplied can never
+be committed. It proposes those again, and none takes effect twice.
 """

@@ -72,8 +72,9 @@ class Digest:
         self.origin = self.origin or first
         crc = self.newest.crc
         start = 0
-        # Find each checkpoint from the next record instead of counting in steps of STEP: a recovery
-        # may skip billions of revisions between two records.
+        # The CRC is remembered at the end of every block of STEP revisions. Compute each block's
+        # end from the next record, instead of counting through the blocks: after a restore,
+        # billions of revisions may lie between two records.
         while start < len(ids):
             revision = ids[start] >> MAIN_SHIFT
             boundary = revision - revision % STEP + STEP - 1
