@@ -1,4 +1,7 @@
-"""One use of a recipe, which is undone if one of its plans fails or is interrupted."""
+"""Runs a lock, election or queue claim under asyncio, and gives it up after any exception.
+
+An *acquisition* is one attempt to get such a recipe, and the time for which it is then held.
+"""
 
 from __future__ import annotations
 
@@ -35,11 +38,14 @@ class _Call(NamedTuple):
     held: object
     """The acquisition that the calling task already had, if any."""
     tenure: tenures.Tenure
-    """The entry in the caller's `contextvars` for the acquisition that the call may make."""
+    """Stands for the call's acquisition in the caller's `contextvars`; see `locks.tenures`."""
 
 
 _calls: dict[object, _Call] = {}
-"""The calls that `wait_for` or `gather` run for other tasks, by the task that runs each."""
+"""The original callers of the `by_caller` methods that are running in another task.
+
+Each key is a task that `asyncio.wait_for` or `gather` has created to run such a method.
+"""
 
 
 def _running() -> object:
@@ -108,7 +114,11 @@ class Acquisition(BaseAcquisition[R]):
 
     @staticmethod
     def tenure_of_call() -> tenures.Tenure:
-        """Return the `Tenure` of the calling task, even if `wait_for` runs the call in another."""
+        """Return the `Tenure` that stands for this call's acquisition in the caller's context.
+
+        If `asyncio.wait_for` runs the call in a new task, `by_caller` has already added that tenure
+        to the original caller's context.
+        """
         call = _calls.get(_running())
         return call.tenure if call else tenures.begin()
 

@@ -1,6 +1,7 @@
 """Queues and claims for asyncio.
 
-Several tasks may share a claim: each use competes separately (see `locks.acquisitions`).
+Several tasks may share a `Claim`: each `with` block on it gets its own job (see
+`locks.acquisitions`).
 """
 
 from __future__ import annotations
@@ -135,8 +136,8 @@ class Claim:
         failure = error if isinstance(error, BaseException) else None
         ending, problem = use.recipe.ending(has_failed=kind is not None, failure=failure)
         await self._end(use, ending, kind)
-        # An error of `retry_delay` is the program's own bug and must not stay hidden, but it must
-        # not replace an interrupt either.
+        # `problem` is an exception from the program's `retry_delay` function. Raise it, so that the
+        # bug is seen, unless it would replace an interrupt such as KeyboardInterrupt.
         if problem and block_ends.is_interrupt(kind):
             logger().warning("retry_delay has failed: %s", repr(problem))
         elif problem:

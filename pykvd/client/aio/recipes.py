@@ -1,6 +1,7 @@
 """Locks, semaphores, elections and barriers: the recipes for asyncio.
 
-Several tasks may share an object: each use competes separately (see `locks.acquisitions`).
+Several tasks may share an object: each of their attempts to acquire it competes separately (see
+`locks.acquisitions`).
 """
 
 from __future__ import annotations

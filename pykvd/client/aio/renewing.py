@@ -38,7 +38,7 @@ class Renewer(PerProcess):
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._new: dict[int, asyncio.TimerHandle] = {}
-        """By lease id, the timers that will hand new leases to the renewal task; see `DELAY`."""
+        """For each new lease's id, the timer that wakes the renewal task after `DELAY` seconds."""
 
     def lost_event(self, lease_id: int) -> asyncio.Event:
         """The `lost` event, which all `Lease` objects with this id share."""

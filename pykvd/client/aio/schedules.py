@@ -25,7 +25,7 @@ async def schedule(
     runs: Schedule[Lease],
     function: Callable[[datetime, Condition], Awaitable[object]],
 ) -> None:
-    """Call `function` for each period that this process wins."""
+    """Call `function` in each period in which this process gets the schedule's lock for a run."""
     while runs.pace.goes_on():
         use = Acquisition(runner, runs)
         try:

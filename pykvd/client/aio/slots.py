@@ -1,4 +1,7 @@
-"""Runs the handlers of `work` for asyncio: each job in a task of its own."""
+"""Calls the program's handler for each job of `Queue.work` under asyncio, each in its own task.
+
+A `Run` is one attempt at one job. `queues.worker` makes the requests to the store.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ UNWINDING_S: Final = 0.5
 async def work(
     runner: Runner, worker: Worker[Lease], handler: Callable[[Run[Lease]], object]
 ) -> None:
-    """Run a worker until it ends, and raise its error."""
+    """Run a worker until it ends; if an error has ended it, raise that error."""
     runner.check()
     worker.wake = asyncio.Event()
     slots = _Slots(worker, handler)
@@ -74,7 +77,7 @@ class _Slots:
                 del self._tasks[run]
 
     def abandon(self, run: Run[Lease]) -> None:
-        """Cancel a handler whose time is up."""
+        """Cancel a handler that has exceeded `job_timeout`."""
         task = self._tasks.pop(run)
         self._abandoned.add(task)
         task.add_done_callback(self._abandoned.discard)

@@ -110,7 +110,8 @@ class Engine(PerProcess):
         super().__init__()
 
     def _begin(self) -> None:
-        #: The watch streams, by whether greenlets use them, and by `nesting.depth`.
+        #: The watch streams. Greenlets and real threads cannot share one, nor can a signal handler
+        #: and the call that it interrupted. So the key is (in a greenlet, `nesting.depth`).
         self._watches: dict[tuple[bool, int], Watches] = {}
         self._are_watches_shut = False
         self._logging_in: set[str | None] = set()
@@ -204,9 +205,10 @@ class Engine(PerProcess):
         return (yield from attempts.run(attempts.send))
 
     def member_time(self, timeout: Duration | None = None) -> Plan[float]:
-        """A member's Unix time in seconds; this host's if the servers do not report theirs.
+        """Return a server's Unix time in seconds, or this host's if servers do not report it.
 
-        The time arrives in a `Ticket`, so this call also updates `writers.level`.
+        The time comes in the response that renews an `identity.Ticket`. That response also has the
+        cluster's feature level, so this call may update `writers.level` too.
         """
         writers = self.writers
         now = self.clock()

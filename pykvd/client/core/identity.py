@@ -64,7 +64,7 @@ class WriteIdentities:
         self.level = 0
         """The cluster's feature level, as reported with the latest `Ticket`; 0 if it is unknown."""
         self.clock_offset: float | None = None
-        """The Unix time of the member that sent the latest `Ticket`, minus the engine's clock."""
+        """A server's Unix time, as sent with the latest `Ticket`, minus `Engine.clock()` then."""
         self.idle: deque[WriteIdentity] = deque(maxlen=IDLE_WRITERS)
 
     def take(self) -> WriteIdentity:

@@ -2,7 +2,8 @@
 
 Programs use conditions and operations as protobuf messages, which take no attributes. So the
 *namespace tag* is a field that the API does not have. Copies keep the tag, and a commit removes it.
-A *guard* is a tagged condition from a recipe's `held()`.
+A *guard* is the tagged condition that `held()` of a lock or similar recipe returns: it is true
+while the lock is held. A guard can carry a second condition, its *companion*, in the same field.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ def guarded_key(condition: Compare) -> bytes:
 
 
 def set_companion(guard: Compare, companion: Compare) -> None:
-    """Attach a second condition to a guard, for a `held()` that depends on two keys."""
+    """Attach a companion to a guard, for a `held()` that must compare two keys."""
     # Bypass the cache of `_encoded`: each companion is used once, and would only evict entries.
     guard.MergeFromString(_encoded.__wrapped__(companion.SerializeToString()))
 

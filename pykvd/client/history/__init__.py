@@ -1,11 +1,12 @@
-"""History, revert and undo, as plans for the engine. Other calls need nothing from this package.
+"""History, revert and undo, as plans (see `core.steps`). Other calls need nothing from here.
 
 Read in this order:
 
-- `history` reads past changes. `replaying` streams them, behind etcd's proxy by `proxied_search`.
+- `history` reads past changes. `replaying` streams them from a watch, and uses `proxied_search` if
+  etcd's proxy is in between.
 - `reverting` gives keys their earlier values: it finds the `differences`, and writes them with
   `guarded_writes`. `pykvctl import` and `backup restore` use those two as well.
-- `undoing` takes back the change of a key, and `undoing_prefix` the deletion of a prefix, which
-  `undo_choice` and `accidents` choose.
-- For their warnings and hints: `delays`, `neighbours`, `restores`, and the files `*_advice`.
+- `undoing` takes back the change of a key, and `undoing_prefix` the deletion of a prefix.
+  `undo_choice` and `accidents` choose which deletion that is.
+- `delays`, `neighbours`, `restores` and the files `*_advice` supply warnings and hints.
 """

@@ -4,14 +4,15 @@ The history does not say who deleted a key, or with which call. So the choice go
 deleted:
 
 - What a queue's workers delete is never chosen.
-- A recipe or an expiry removes one thing in a revision: a job of a queue, an empty key such as
-  a barrier's, or the keys of one lease. Such a deletion is *everyday work*.
-- If a job, an empty key or a key that is named after its lease was the last below the prefix, a
-  `del --prefix` would look the same. Such a deletion is *doubtful*, unless a claim or a
-  candidate's signature key was deleted with it.
-- Of the other deletions, the last one that left the prefix empty is chosen, unless there is a
-  rival whose keys are still missing; see `Deletions.rivals`.
-- If that deletion restores nothing, the last change is chosen if it deleted several keys.
+- A recipe, such as a lock, or a lease's expiry removes one thing in a revision: a job of a queue,
+  an empty key such as a barrier's, or the keys of one lease. Such a deletion is *everyday work*.
+- If a job, an empty key or a key that is named after its lease was the last below the prefix, an
+  accidental `del --prefix` would look the same as everyday work. Such a deletion is *doubtful*,
+  unless it included a helper key of a queue or an election (see `recipe_keys.ends_work`).
+- Of the other deletions, the last one that left the prefix empty is chosen, unless another one may
+  be the accident and its keys are still missing; see `Deletions.rivals`.
+- If undoing the chosen deletion would restore nothing, the prefix's last change is chosen instead,
+  provided that it deleted several keys.
 """
 
 from __future__ import annotations

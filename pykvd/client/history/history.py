@@ -189,9 +189,9 @@ def prefix_history(
 def _recent_starts(limit: int, compacted: int, last: int, restored: list[Restore]) -> Iterator[int]:
     """Yield ever older revisions from which a replay may find the newest `limit` changes.
 
-    A watch runs only forwards, so the search has to guess where to start. The replayed spans grow
-    fast and stop at half of the history, so that the failed guesses add little to the full replay
-    that a prefix with fewer changes needs.
+    A watch runs only forwards, so the search has to guess where to start. If the prefix has fewer
+    than `limit` changes, every guess fails and the whole history is replayed. To keep that waste
+    small, the guesses grow fast and stop at half of the history.
     """
     span = max(SHORTEST_SPAN, 2 * limit)
     while count_back(last, 2 * span, restored) > compacted:
@@ -204,9 +204,9 @@ def _newest(
 ) -> Plan[deque[PrefixChange]]:
     """Replay from each start until one has `limit` changes after it, or else replay all."""
     for start in starts:
-        # Behind etcd's proxy the client cannot list the restores, so `start` may be a revision that
-        # a restore skipped, which counts as compacted. Ignoring that error hides no real
-        # compaction, because the full replay below would raise it too.
+        # Restoring a backup skips revisions, which then count as compacted. `start` may be one of
+        # those, because behind etcd's proxy the client cannot list the restores. Ignoring that
+        # error hides no real compaction, because the full replay below would raise it too.
         with contextlib.suppress(errors.Compacted):
             if len(found := (yield from _summaries(replay, start, limit))) == limit:
                 return found

@@ -40,7 +40,11 @@ def _word(key: bytes) -> str:
 
 
 def prefix_for_command(engine: Engine, prefix: bytes, flags: Sequence[str]) -> bytes:
-    """Return a prefix for a suggested command: with the namespace, unless `flags` select it."""
+    """Return `prefix` as a suggested command needs it.
+
+    The client's namespace is prepended, unless the command has `flags`, which then select the
+    namespace.
+    """
     return prefix if flags else prefix_of(engine) + prefix
 
 

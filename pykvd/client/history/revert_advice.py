@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from pykvd.common.clocks import Duration
 
 GO_BACK: Final = "to go back to an earlier moment instead"
-"""How the advice of a refusal or a shortfall begins."""
+"""The first words of the advice after an undo that was refused or left keys unrestored."""
 NO_REVERT: Final = (
     "`pykvctl revert` would not restore these keys: it skips leased keys, and cannot reach "
     "compacted values"
@@ -29,7 +29,7 @@ MOMENTS: Final = 3
 
 
 class RevertAdvice:
-    """Suggests `revert` commands for one prefix; `flags` name the store in them."""
+    """Suggests `revert` commands for one prefix, each with the `flags` that select the store."""
 
     def __init__(
         self, engine: Engine, prefix: bytes, timeout: Duration | None, flags: Sequence[str]
@@ -42,8 +42,9 @@ class RevertAdvice:
     def choose(self, moments: Counter[int], undone: int = 0) -> Plan[str]:
         """Return advice to revert to some of the revisions in `moments`.
 
-        First comes the undo's own revision or else the latest, which takes back least. Then come
-        those that restore the most keys.
+        `moments` maps revisions to how many keys a revert to each would restore. The first
+        suggestion is `undone`, the revision just before the undone deletion, if `moments` has it;
+        else the latest, which discards the fewest changes. Then come those that restore most keys.
         """
         first = sorted(moments, key=lambda each: (each == undone, each))[-1:]
         named = {each: moments[each] for each in first} | dict(moments.most_common(MOMENTS - 1))

@@ -195,7 +195,10 @@ class Revert:
         self._plan_passes()
 
     def trial(self) -> Revert:
-        """Return a dry run of this revert that compares the same two revisions; needs `begin`."""
+        """Return a dry run of this revert, with the same target and the same view of the present.
+
+        Call `begin` first: it fixes the revision that counts as the present.
+        """
         trial = Revert(
             self._engine,
             self._prefix,
@@ -322,8 +325,8 @@ class Revert:
     def shortfalls(self, *flags: str, to_fill_in: Sequence[str] = ()) -> Iterator[str]:
         """Yield warnings about what the revert could not restore.
 
-        The suggested commands get `flags`, which name store and namespace, and `to_fill_in`, the
-        flags whose values the reader must supply.
+        The suggested commands get `flags`, which select the store and the namespace, and
+        `to_fill_in`, the flags whose values the user must supply.
         """
         if not (self.total or self._counts["-"]):
             yield f"revision {self._revision} had no keys under {quote(self._prefix)}"

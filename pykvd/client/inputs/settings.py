@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from pykvd.client.wire.tls import TLS
     from pykvd.common.clocks import Duration
 
-#: Matches a URL without a path, or with `/v3`: the JSON gateway there is the same server.
+#: Matches a URL with no path, or with the path `/v3`. That is the path of etcd's JSON gateway,
+#: which shares its host and port with the gRPC API, so such a URL is a usable endpoint too.
 _URL = re.compile(r"\w+://[^/?#]*(/v3)?/*")
 
 DEFAULT_ENDPOINT = "127.0.0.1:2379"
@@ -39,8 +40,9 @@ def parse_endpoints(given: str | Iterable[str], tls: TLS | None = None) -> list[
     try:
         return list(dict.fromkeys(_checked(text, tls) for text in named))
     except ValueError:
-        # The error quotes an endpoint, so hide it if any endpoint has a login: a comma or a slash
-        # in a password can make a part of it look like an endpoint or a path.
+        # The error quotes the invalid endpoint, so replace the error if any endpoint has
+        # `user:password@`. A comma or a slash in a password splits the text at the wrong place, and
+        # the quote could then show a part of the password.
         if not any("@" in text for text in named):
             raise
     raise ValueError(

@@ -61,7 +61,7 @@ class BaseAcquisition(OwningProcess, Generic[R]):
         super().__init__()
         self.recipe = recipe
         self.ends_with_lease = ends_with_lease
-        """Whether revoking the lease undoes the recipe, at whichever line it was interrupted."""
+        """Whether revoking the lease is all the clean-up needed, wherever Ctrl-C interrupts."""
         self.owner = weakref.ref(self.caller())
         self.delegated = self.is_delegated()
         self.abandoned = self.in_block = self.waiting = False
@@ -88,7 +88,7 @@ class BaseAcquisition(OwningProcess, Generic[R]):
 
     @staticmethod
     def tenure_of_call() -> tenures.Tenure:
-        """Add a `Tenure` for this call to the `contextvars` of the calling thread or task."""
+        """Record this call in the caller's `contextvars`, for tasks to inherit; see `tenures`."""
         return tenures.begin()
 
     def was_held_at_call(self) -> bool:
@@ -224,12 +224,13 @@ class Acquisitions(Generic[U]):
         return self._meant()[0]
 
     def fenced(self, *, for_token: bool = False, trusts_strangers: bool = False) -> U:
-        """Return the acquisition that the caller's `held()` guard or fencing token stands for.
+        """Return the acquisition for which the caller gets a `held()` condition or fencing token.
 
         That is the acquisition that the caller has made, or inherited through `contextvars`. Raises
         RuntimeError if it is unclear whether the caller works for the present holder or is a task
-        left over from an earlier one: the guard must hold for the first, and fail for the second.
-        With `trusts_strangers`, a caller that has no acquisition always acts for the holder.
+        left over from an earlier one: the condition must be true in the first case, and false in
+        the second. With `trusts_strangers`, a caller that has no acquisition always acts for the
+        holder.
         """
         if not self._thread_local or self._statement():
             return self.current()

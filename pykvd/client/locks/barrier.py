@@ -208,7 +208,10 @@ class DoubleBarrier(Generic[L]):
         )
 
     def _closing(self) -> Operation:
-        """Return an operation that deletes the `ready` key, unless a program put a value there."""
+        """Return an operation that deletes the `ready` key, whose existence opens the barrier.
+
+        The barrier writes that key empty. One with a value is another program's data, and is kept.
+        """
         return nested(Draft().when(value(self._ready) == b"").then(delete(self._ready)))
 
     def _until_ready(self, entry: ContenderKey, deadline: float | None) -> Plan[int]:

@@ -127,7 +127,9 @@ class ContenderKey:
     def enter_with_lease(self, session: Session[Any], deadline: float | None) -> Plan[bool | None]:
         """Create the contender's key and grant the session's lease, both in one write.
 
-        Returns whether the key is the only one below the name; None if one write cannot do both.
+        Returns whether the key is the only one under `<name>/`, so that there is no one to wait
+        for. Returns None if the servers cannot do both in one write, or the lease has already
+        expired.
         """
         request = rpc.TxnRequest()
         put_request = request.success.add().request_put

@@ -36,10 +36,10 @@ class KeyWatch(Generic[L]):
         self._created = entry.revision
         self._deleted = self._stopped = False
         self._stopping: Signal | None = None
-        """Set by `stop` to cut short the pause after a failure; created at the first failure."""
+        """An event by which `stop` ends the pause before a retry; None until a watch fails."""
         self._watcher: Watcher | None = None
         self.on_stop: Callable[[], object] | None = None
-        """Called by `stop`; a caller that starts `watch` by a timer cancels the timer here."""
+        """A hook that `stop` calls, to cancel a timer that has yet to start `watch`."""
 
     @property
     def lasts(self) -> bool:

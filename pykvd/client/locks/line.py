@@ -76,7 +76,7 @@ def find(
     most: int = 1,
     only_own: bool = False,
 ) -> Plan[RangeResult]:
-    """Read a lock's oldest contender key, or the newest `most` created `before` a revision.
+    """Read a lock's `most` oldest contender keys, or the newest ones created `before` a revision.
 
     `only_own` skips leased keys that no lock, election or semaphore of this name has made. The
     result's `more` says that several reads were needed, so its keys may not have existed at the
@@ -193,8 +193,8 @@ class Line:
         """Wait until fewer than `n` of the contenders created before `entry` are left.
 
         Each contender watches only the `n` just ahead of it, so that a release wakes only `n`
-        waiters. Raises TimeoutError, the errors of `ahead`, or StoreRolledBack if the caller has to
-        enter again.
+        waiters. Raises TimeoutError, the errors of `ahead`, or StoreRolledBack if the store has
+        returned to an earlier state, so that the caller must create its key again.
         """
         find_ahead = partial(self.ahead, entry, deadline)
         while (

@@ -1,6 +1,7 @@
 """Passes a holder's acquisitions on to the tasks that it starts, through `contextvars`.
 
-A *tenure* stands for one acquisition in a context. It refers to the acquisition weakly, because a
+An *acquisition* is one attempt to get a lock or the like, and the time for which it is then held. A
+*tenure* stands for one acquisition in a context. It refers to the acquisition weakly, because a
 context can outlive the client.
 """
 
@@ -18,8 +19,8 @@ _tenures: ContextVar[tuple[Tenure, ...]] = ContextVar("pykvd_tenures", default=(
 _full_check_at: ContextVar[int] = ContextVar("pykvd_tenures_checked", default=0)
 #: `begin` usually checks only this many of the latest tenures, and drops those that have ended. It
 #: checks all of them only when their number has doubled; otherwise each acquisition would take time
-#: in proportion to the locks held. Keeping an ended tenure for longer is safe: it can only make a
-#: `held()` guard stricter.
+#: in proportion to the locks held. Keeping an ended tenure for longer is safe: at worst a lock's
+#: `held()` refuses a caller that it would otherwise accept.
 _CHECKED: Final = 16
 
 

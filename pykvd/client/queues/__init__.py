@@ -1,4 +1,4 @@
-"""Job queues, as plans that both clients run.
+"""Job queues, as plans (see `core.steps`) that the blocking and the asyncio client both run.
 
 All keys of the queue NAME lie under `NAME#/`; `layout` lists them. A job's payload stays in
 `job/ID`. Its state is shown by the folder that holds one small key, the job's *marker*. Each change
@@ -21,8 +21,9 @@ of state is one transaction that moves the marker, by deleting it and putting it
 Two rules make the moves safe:
 
 1. A move compares the revision of the marker that it moves, so only one of two rival moves applies.
-2. While a worker's key has its lease, no other worker moves its markers. So one comparison of that
-   key is enough for a write that deletes many finished jobs and takes as many new ones.
+2. Each worker has a key with a lease. While that key exists, no other worker moves the markers of
+   its running jobs. So one comparison of that key is enough for a write that deletes many finished
+   jobs and takes as many new ones.
 
 Tools such as `undo` and `import` know nothing of markers. So a marker without a job is dropped, and
 a job without a marker is made ready. `adoption` takes over what releases up to 0.15.0 have stored.

@@ -12,13 +12,19 @@ Those releases keep these keys for the *item* `NAME/ITEM`, whose value is the pa
 | `__failed/NAME/ITEM/REVISION`           | the payload of a dead letter                         |
 | `__failed/NAME\0errors/ITEM/REVISION`   | JSON about that dead letter's error                  |
 
-A client with a namespace wrote these *helper keys* inside it. So for the queue `app/mail`, a claim
-may begin with `__claims/app/mail/` or with `app/__claims/mail/`, and each such split is searched.
-A *full key* includes the namespace of the present client.
+The keys in the table are *helper keys*: *claims* and *delays*, which hide an item from workers, the
+*counters* of attempts, and *old dead letters*. A client with a namespace wrote them inside it. So
+for the queue `app/mail`, a claim may begin with `__claims/app/mail/` or with `app/__claims/mail/`,
+and each such possible namespace is searched. A *full key* includes the namespace of the present
+client.
 
-An item is *adopted* by the Txn that takes it: that deletes the item, if no old worker has it, and
-writes a running job. So old and new workers never both run it. Items that are claimed or delayed,
-and old dead letters, stay where they are.
+A worker *adopts* an item with one Txn, which deletes the item, if no *old worker* (one of those
+releases) has claimed it, and writes a running job in today's `layout`. So old and new workers never
+both run it. Items that are claimed or delayed, and old dead letters, stay where they are.
+
+A *scan* lists the keys under `NAME/` to find the items. A queue adopts the keys whose ITEM an old
+`put` has generated; with `inbox` it also adopts keys that programs have named themselves. A
+*marker* is the small key that holds a job's state in today's layout.
 """
 
 from __future__ import annotations
@@ -69,7 +75,7 @@ NAMESPACES_MAX: Final = 9
 PERMISSIONS_S: Final = 60.0
 """Seconds until the user's permissions are looked up again."""
 SHORT_SCAN: Final = 200
-"""A scan that reads at most this many keys is repeated whenever a worker surveys the queue."""
+"""A scan of at most this many keys is cheap, so the next one needs no pause; see `SCAN_REST`."""
 SCAN_REST: Final = 20
 """After a scan of more than SHORT_SCAN keys, the next waits this many times its duration."""
 AT_ONCE: Final = 16
@@ -78,8 +84,8 @@ BYTES_AT_ONCE: Final = 512 << 10
 """The most bytes of payloads that one Txn adopts, unless a single item has more."""
 _ERRORS: Final = b"\0errors/"
 _COUNTERS: Final = b"attempts/", b"returns/", b"repeats/"
-# Matches the ITEM that a queue of 0.8.0 to 0.15.0 makes, without or with a priority. An item that
-# `get` has put back has a suffix.
+# Matches an ITEM that `put` of 0.8.0 to 0.15.0 has generated, without or with a priority. The
+# suffix `/at-...` marks an item that an interrupted `get` has put back.
 _MADE: Final = rb"(?:(?P<plain>\d{34})|(?P<ranked>\d{5}/\d{34})/\d{19})(?:/at-\d+/\d+)?"
 _MADE_ITEM: Final = re.compile(_MADE)
 _MADE_KEY: Final = re.compile(rb"(?P<name>.*?)/" + _MADE, re.DOTALL)
@@ -114,15 +120,21 @@ class _Known:
     """What a client remembers of a queue's items."""
 
     namespaces: dict[bool, tuple[list[bytes] | None, float]] = field(default_factory=dict)
-    """The cached results of `_namespaces` by its argument `writes`, each with its expiry time."""
+    """Caches `_namespaces`: for reading (False) and writing (True), the result and its expiry."""
     used_namespaces: set[bytes] = field(default_factory=set)
-    """The namespaces where helper keys have been seen. Only there are they read for each item."""
+    """The namespaces where helper keys have been seen.
+
+    Before an adoption, each item's helper keys are read only in these.
+    """
     waiting: deque[bytes] = field(default_factory=deque)
     """The keys of the items that the last scan found waiting, until this client tries them."""
     scan_at: float = -math.inf
     """The earliest time of the next scan."""
     is_backlog: bool = False
-    """Whether most keys of the last scan were waiting items; then the next scan needs no pause."""
+    """Whether most keys of the last scan were waiting items.
+
+    Such a scan was not wasted, so the next one may begin as soon as those items have been tried.
+    """
     at_once: int = AT_ONCE
     """How many items one Txn adopts; halved when the server refuses a Txn as too large."""
     has_warned: bool = False
@@ -160,13 +172,16 @@ def _helpers(queue: Queue, namespace: bytes, kind: bytes) -> bytes:
 
 
 def _within(queue: Queue, namespaces: list[bytes], kind: bytes) -> list[bytes]:
-    """The prefixes of one kind of helper keys in the client's namespace, relative to it."""
+    """Return the prefixes of one kind of helper keys, without the client's own namespace.
+
+    Those of `namespaces` that lie outside the client's namespace are left out.
+    """
     own = prefix_of(queue.engine)
     return [_helpers(queue, each, kind)[len(own) :] for each in namespaces if each.startswith(own)]
 
 
 def _is_own(item: bytes) -> bool:
-    """Whether an ITEM belongs to this queue, and not to one with a longer name."""
+    """Whether a key `NAME/ITEM` belongs to the queue NAME, and not to one such as `NAME/sub`."""
     return bool(item) and FOLDER not in item and _ERRORS not in item and not nested_folder(item)
 
 
@@ -223,10 +238,11 @@ def _made_id(item: bytes) -> bytes | None:
 
 
 def _id_beginning(priority: int, item: bytes) -> bytes:
-    """The start of the job's ID for an ITEM that a program has named; its revision follows.
+    """Return the start of the job ID for an ITEM that a program has named itself.
 
-    In place of a time the ID has a hash of the ITEM. That begins with 0, so the job sorts before
-    all new jobs of its priority.
+    Job IDs sort by priority and then by a time. This ID has a hash of the ITEM in place of the
+    time. The hash begins with 0, so the job sorts before all new jobs of its priority. The caller
+    appends the item's revision.
     """
     digest = int.from_bytes(hashlib.sha256(item).digest()) % 10**18
     return layout.priority_text(priority) + b"%019d" % digest
@@ -261,7 +277,10 @@ def id_of(queue: Queue, key: bytes) -> Plan[bytes | None]:
 def _namespaces(
     queue: Queue, *, writes: bool, deadline: float | None = None
 ) -> Plan[list[bytes] | None]:
-    """Return the namespaces whose helper keys the user may access; None if `NAME/` is forbidden."""
+    """Return the possible namespaces of the queue's helper keys that the user may access.
+
+    Returns None if the user may not access `NAME/` itself. With `writes`, access includes writing.
+    """
     engine = queue.engine
     known = _known_of(queue).namespaces
     if writes not in known or engine.clock() >= known[writes][1]:
@@ -281,9 +300,10 @@ def _namespaces(
 def _permissions(
     engine: Engine, deadline: float | None, *, writes: bool
 ) -> Plan[Callable[[bytes], bool]]:
-    """Return a test that is False for the full keys that the user's roles certainly forbid.
+    """Return a function that is False for a full key if the user's roles certainly forbid it.
 
-    Simply trying a key would leave a denial in the server's audit log.
+    The roles are read because simply trying a forbidden key would leave a denial in the server's
+    audit log.
     """
     user = engine.user()
     granted = []
@@ -340,7 +360,11 @@ def _state(pair: KeyValue, hiding: list[KeyValue]) -> str:
 
 
 def _scan_items(queue: Queue, revision: int) -> Plan[tuple[list[KeyValue], bytes | None, int]]:
-    """Return the keys that may be adoptable, the first foreign key, and how many keys were read."""
+    """List the keys under `NAME/`, without their values.
+
+    Returns those that may be adoptable, the key for `Scan.foreign_key`, and how many keys were
+    read.
+    """
     prefix = _prefix(queue)
     read = get(prefix, prefix=True, limit=paging.FIRST_PAGE, revision=revision, keys_only=True)
     request = read.request_range
@@ -351,8 +375,8 @@ def _scan_items(queue: Queue, revision: int) -> Plan[tuple[list[KeyValue], bytes
         (page,) = yield from queue.read(read)
         size += len(page)
         for pair in page:
-            # A double barrier's key `ready` differs from an item only by its empty value. Assume
-            # a value here; the test is repeated when the item is read.
+            # A key named `ready` is a double barrier's if its value is empty, and else may be an
+            # item. This scan reads no values, so assume one; `_read_adoptions` checks again.
             if _is_adoptable(queue, pair._replace(value=b"unread")):
                 pairs.append(pair)
             elif not foreign and _is_foreign(pair, pair.key[len(prefix) :]):
@@ -363,8 +387,8 @@ def _scan_items(queue: Queue, revision: int) -> Plan[tuple[list[KeyValue], bytes
         if place := queue_place(page[-1].key[len(prefix) :]):
             request.key = prefix_end(prefix + place.queue + FOLDER)
         if foreign and not queue.inbox:
-            # The keys under `NAME/` may be any amount of other data. Only items are still
-            # wanted, and those begin with a digit, so skip the rest.
+            # `NAME/` holds unrelated data, perhaps a lot, and one such key is enough for the
+            # warning. Without `inbox` every ITEM begins with a digit, so read only that range.
             request.key = max(request.key, prefix + b"0")
             request.range_end = prefix + b":"
     return pairs, foreign, size
@@ -386,7 +410,7 @@ def scan(queue: Queue, revision: int = 0, *, writes: bool = False) -> Plan[Scan]
 
 
 def probes(queue: Queue) -> Plan[list[Operation]]:
-    """Reads that count the keys which may be items or old dead letters."""
+    """Return read operations that count the keys which may be items or old dead letters."""
     if (namespaces := (yield from _namespaces(queue, writes=False))) is None:
         return []
     prefixes = _prefix(queue), *_within(queue, namespaces, FAILED)
@@ -424,7 +448,7 @@ class _Adoption(NamedTuple):
 
 
 class OldItems:
-    """The waiting items of a queue, for a caller that takes jobs."""
+    """Finds and adopts a queue's waiting items, for one call of `get`, `claim` or `work`."""
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
@@ -432,7 +456,7 @@ class OldItems:
         self._too_large: set[tuple[bytes, int]] = set()
 
     def reads(self, deadline: float | None) -> Plan[list[Operation]]:
-        """A read that tells whether any key lies under `NAME/`; none if the user may not adopt."""
+        """Return a read that finds any key under `NAME/`; no read if the user may not adopt."""
         if (yield from _namespaces(self._queue, writes=True, deadline=deadline)) is None:
             return []
         return [get(_prefix(self._queue), prefix=True, limit=1, keys_only=True)]
@@ -472,9 +496,10 @@ class OldItems:
         return layout.priority_text(_priority(queue, item) if queue.has_priorities else 0)
 
     def take(self, write: Write, run: bytes | None, count: int) -> Plan[list[tuple[Marker, bytes]]]:
-        """Adopt up to `count` items of the first priority, with their markers under `run`.
+        """Adopt up to `count` items of the most urgent priority; return markers and payloads.
 
-        `run` is the prefix of a worker's markers. `get` passes None, which only deletes the items.
+        `run` is the prefix under which the worker keeps the markers of its running jobs.
+        `Queue.get` passes None: the items are then deleted, and no jobs are written.
         """
         queue = self._queue
         known = self._known
@@ -485,7 +510,8 @@ class OldItems:
             unused = [each for each in namespaces if each not in used]
             return (yield from self._adopt(write, run, chosen, unused))
         except BaseException:
-            # The chosen items may still be waiting. Scan again, so that they keep their places.
+            # `_choose` has removed its items from `known.waiting`, but they may not have been
+            # adopted. Force a new scan, so that later items do not overtake them.
             known.scan_at = queue.hints.upkeep_at = -math.inf
             raise
 
@@ -513,13 +539,18 @@ class OldItems:
     def _adopt(
         self, write: Write, run: bytes | None, chosen: list[_Adoption], unused: list[bytes]
     ) -> Plan[list[tuple[Marker, bytes]]]:
-        """Adopt the items, provided that the `unused` namespaces still have no claim or counter."""
+        """Adopt the chosen items.
+
+        No helper keys were read in the `unused` namespaces, so the Txn requires that those still
+        have no claim or counter.
+        """
         queue = self._queue
         conditions = _has_no_claims(queue, unused)
         for each in chosen:
             if each.is_name_used:
-                # A job with the item's name exists, and one name must not run twice at once. So
-                # treat the item as a put with that name, which renews the job.
+                # An item that a program has named becomes a job with that name. Such a job exists
+                # already, and a name has at most one job. So update that job with the item's value,
+                # as `put(name=...)` would.
                 producer = Producer(queue, _priority(queue, each.record.name or b""), 0)
                 removal = each.removal.when(*conditions)
                 deadline = queue.engine.deadline(None)
@@ -541,7 +572,7 @@ class OldItems:
             self._note_refusal(chosen, error)
             return []
         outcome = response.responses[0].response_txn
-        if not outcome.succeeded:  # an old worker has come since the scan
+        if not outcome.succeeded:  # an old worker has written a claim in an `unused` namespace
             self._known.used_namespaces.update(unused)
             self._keep(chosen)
         place = run or queue.keys.ready
@@ -580,7 +611,8 @@ def _read_adoptions(
     """Read items with their helper keys in these namespaces, and return those that are waiting."""
     own = prefix_of(queue.engine)
     claims = [_helpers(queue, each, CLAIMS) for each in namespaces]
-    # For each item: itself, its name, and in each namespace its claim and two counters.
+    # For each item read its own key, the key that exists if a job has the item's name, and in each
+    # namespace its claim and the counters `attempts` and `returns`.
     prefixes = [_whole(queue), own + queue.keys.name, *claims]
     prefixes += [each + counter for each in claims for counter in _COUNTERS[:2]]
     items = [_item_of(queue, key) for key in keys]
@@ -631,17 +663,20 @@ def _has_no_claims(queue: Queue, namespaces: list[bytes]) -> list[Condition]:
 def _attempts(
     pair: KeyValue, attempts: KeyValue | None, returns: KeyValue | None
 ) -> tuple[int, int]:
-    """Return the fields `attempts` and `unlimited` of a `Record`, from an item's counters."""
-    # Counters from before the item's last put belong to an earlier job with the same key. The
-    # exception is a put by `progress`, which wrote `returns` in the same Txn.
+    """Convert an item's counters to the fields `attempts` and `unlimited` of `layout.Record`.
+
+    `unlimited` counts the failures in `claim` blocks that had no limit of attempts.
+    """
+    # Counters from before the item's last put belong to an earlier job with the same key, unless
+    # that put was a worker saving its progress. Such a put also wrote `returns` in the same Txn.
     is_confirmed = returns is not None and returns.mod_revision >= pair.mod_revision
     is_older = any(
         each and each.create_revision < pair.mod_revision for each in (attempts, returns)
     )
     if is_older and not is_confirmed:
         return 0, 0
-    # A failure under a claim without a limit of attempts raised both the version and the value of
-    # `returns`. Giving the item back raised only the version.
+    # The version of `returns` rose when the item was given back, and also with each failure in a
+    # `claim` block without a limit of attempts. The key's value counts only those failures.
     unlimited = int(returns.value[:9]) if returns and returns.value.isdigit() else 0
     given_back = max(returns.version - unlimited, 0) if returns else 0
     return max((attempts.version if attempts else 0) - given_back, 0), unlimited
@@ -653,7 +688,7 @@ def _attempts(
 def cancel(queue: Queue, key: bytes) -> Plan[bool]:
     """Delete an item or its dead letters; return whether it was waiting or delayed.
 
-    Raises ValueError if the key holds something that the queue leaves alone.
+    Raises ValueError if the key exists but is not one that the queue would adopt.
     """
     if (namespaces := (yield from _namespaces(queue, writes=True))) is None:
         return False
@@ -727,7 +762,7 @@ def _failed_prefixes(queue: Queue) -> Plan[list[bytes]]:
 
 
 def _failed_item(queue: Queue, key: bytes) -> bytes | None:
-    """The ITEM of an old dead letter; None if the key is none of this queue."""
+    """The ITEM in an old dead letter's key; None if `key` is no such key of this queue."""
     namespace, is_failed, rest = key.partition(FAILED)
     item_key, _, revision = (namespace + rest).rpartition(b"/")
     is_own = is_failed and revision.isdigit() and is_old_key(queue, item_key)

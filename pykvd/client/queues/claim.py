@@ -1,4 +1,9 @@
-"""The logic of `Queue.claim`: a worker that registers, takes one job, and leaves again."""
+"""The logic of `Queue.claim`: a worker that registers, takes one job, and leaves again.
+
+A *worker* has a key with a lease (`registration`). To *take* a job is to move its *marker*, the key
+that holds its state (see `layout`), under the worker's prefix. An *ending* is the outcome of an
+attempt (`endings`). The claim is *lost* if the lease expires or the job is cancelled meanwhile.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +36,7 @@ MANY_ATTEMPTS: Final = 10
 
 
 class Claim(Generic[L]):
-    """One `with` block of a claim; an `acquisitions.Recipe`."""
+    """The state of one `with queue.claim()` block; implements `locks.acquisitions.Recipe`."""
 
     def __init__(self, queue: Queue, session: Session[L], policy: RetryPolicy) -> None:
         self._queue = queue
@@ -99,11 +104,12 @@ class Claim(Generic[L]):
                 failure = endings.Failure(job.marker, dead_letters.NO_REPORT)
                 _raise_refusal((yield from endings.store(self._queue, [failure], deadline)))
             if search.expects_job:
-                return None  # the next try follows at once, under the same lease
+                return None  # more jobs seem ready, so keep the lease for the next try
         except errors.LeaseLost:
             pass
         except errors.Unavailable as error:
-            # The write may have taken a job. `_leave` gives that back, below or at the next try.
+            # The failed write may still have taken a job. Stop renewing the lease, so that `_leave`
+            # runs and gives that job back: below, or at the start of the next `_try`.
             worker.let_go()
             if isinstance(error, TimeoutError) or not error.maybe_applied:
                 raise
@@ -111,7 +117,10 @@ class Claim(Generic[L]):
         return None
 
     def progress(self, data: bytes) -> Plan[bool]:
-        """Replace the job's payload; False if the claim is lost, or the name was put again."""
+        """Replace the job's payload; False if the claim is lost.
+
+        Also False if a producer has meanwhile replaced the job by a `put` with the same `name`.
+        """
         if not (self.has_job and self._marker and self._worker):
             raise RuntimeError("the claim has no item")
         return endings.save_progress(self._queue, self._marker, self._worker.is_alive(), data)
@@ -119,7 +128,7 @@ class Claim(Generic[L]):
     def ending(
         self, *, has_failed: bool, failure: BaseException | None
     ) -> tuple[Ending | None, Exception | None]:
-        """Return how the block ends the job, and the error of `retry_delay` if that raised."""
+        """Return the block's ending, and any exception of the program's `retry_delay` function."""
         if not (self.has_job and self._marker):
             return None, None
         if has_failed:
@@ -164,8 +173,9 @@ class Claim(Generic[L]):
         queue = self._queue
         doubts: list[bool] = []
         if not isinstance(ending, endings.Failure):
-            # Try to end the job and delete the worker's key in one write. That fails only if the
-            # claim is lost, or the job's name was put again.
+            # Try to end the job and delete the worker's key in one write. Its conditions fail only
+            # if the claim is lost, or a producer has meanwhile replaced the job by a `put` with the
+            # same `name`.
             draft = yield from endings.transaction(queue, ending, None)
             draft.when(worker.is_alive()).then(delete(worker.key))
             if (yield from queue.commit_move(draft, in_doubt=partial(doubts.append, True))):
@@ -174,8 +184,9 @@ class Claim(Generic[L]):
             self.was_lost |= not (registered or doubts)
         outcomes = yield from endings.store(queue, [ending])
         _raise_refusal(outcomes)
-        # If a response was lost (`doubts`), a missing marker proves no loss: the earlier write of
-        # this call may have moved it.
+        # `outcomes[0]` is False if the marker was gone, which normally means that the claim was
+        # lost. But if a response to the write above went missing (`doubts`), that write itself may
+        # have removed the marker.
         self.was_lost |= not (outcomes[0] or doubts)
         with contextlib.suppress(errors.EtcdError):
             yield from worker.leave()

@@ -35,7 +35,7 @@ class Report(NamedTuple):
 
 
 NO_REPORT: Final = Report("the last attempt has reported no error; its worker may have died")
-"""The report for a job whose attempts were all used up without a failure being stored."""
+"""The report for a job that has no attempts left, although no worker has reported an error."""
 
 
 def report_of(failure: BaseException | None) -> Report:
@@ -90,7 +90,8 @@ class Pages:
         if self._old.has_more:
             letters = yield from self._old.next_page()
         else:
-            # Read at the newest revision, because that of the first page may be compacted by now.
+            # Read at the newest revision, because `self._revision` may be compacted by now. The
+            # filter below drops the dead letters that were created since.
             (page,) = yield from self._queue.read(self._request)
             self.has_more = page.more and bool(page.kvs)
             if self.has_more:

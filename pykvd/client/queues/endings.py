@@ -1,8 +1,12 @@
 """Stores the *ending* of an attempt: the job succeeds, waits again, or becomes a dead letter.
 
-Each ending applies only if the job's marker under `run/` is unchanged. For a named job it also
-compares the key `name/NAME`, which each put writes: if that key is newer than the marker, the job
-was put again while it ran, and must run once more.
+A job's *marker* is the key that holds its state, and the marker's value is a *record* with the
+job's attempts and name (see `layout`). An ending applies only if the marker is unchanged since the
+worker took the job.
+
+A producer may give a job a name. A later `put` with that name replaces the job's payload and
+rewrites the key `name/NAME`; the job is then *put again*. So an ending also compares that key: if
+it is newer than the marker, the job was put again while it ran, and must run once more.
 """
 
 from __future__ import annotations
@@ -84,14 +88,18 @@ class RetryPolicy:
         return 0 < self.attempts <= attempts
 
     def spread(self, record: Record) -> float:
-        """The longest random delay for this job, if its worker has died with several jobs."""
+        """Return the upper bound of the random delay for a job whose worker has died.
+
+        If that worker had several jobs, the delays keep them from running together again, in case
+        one of them killed it. The bound is the job's normal retry delay.
+        """
         try:
             return self._delay_after(record)
         except Exception:  # noqa: BLE001 - `after` reports an error of `retry_delay`
             return 0
 
     def _delay_after(self, record: Record) -> float:
-        """The delay after a job's present attempt. Raises what the program's function raises."""
+        """The delay if the present attempt fails. Raises what a `retry_delay` function raises."""
         if self.is_used_up(record.attempts + 1):
             return 0
         if callable(self._delay):
@@ -101,7 +109,7 @@ class RetryPolicy:
     def after(
         self, marker: Marker, failure: BaseException | None, *, reports: bool
     ) -> tuple[Ending, Exception | None]:
-        """Return the ending of a failed attempt, and the error of `retry_delay` if that raised.
+        """Return a failed attempt's ending, and any exception of the `retry_delay` function.
 
         With `reports`, a dead letter records any exception; otherwise only GiveUp.
         """
@@ -123,7 +131,7 @@ class RetryPolicy:
 
 
 def save_progress(queue: Queue, marker: Marker, is_alive: Condition, data: bytes) -> Plan[bool]:
-    """Replace a running job's payload; False if the run has ended, or its name was put again."""
+    """Replace a running job's payload; False if the attempt has ended or the job was put again."""
     key = queue.keys.job + marker.job_id
     draft = _guarded(queue, marker).when(is_alive, version(key) > 0)
     return (yield from queue.commit(draft.then(put(key, data, ignore_lease=True)))).succeeded
@@ -144,7 +152,7 @@ def transaction(queue: Queue, ending: Success | Requeue, deadline: float | None)
 def store(
     queue: Queue, endings: Sequence[Ending], deadline: float | None = None
 ) -> Plan[list[bool | Exception]]:
-    """Store endings; return for each whether it applied, or the error if it was too large.
+    """Store endings; return for each whether it applied, or the error if its Txn was too large.
 
     Storing an ending a second time does nothing, and gives False.
     """
@@ -194,8 +202,8 @@ def _fail(queue: Queue, ending: Failure, deadline: float | None) -> Plan[bool | 
             if outcome and job:
                 jobs_logger().warning("the job %s is now a dead letter", key)
             return outcome
-    # Delay the job, so that it does not block the queue. The worker that takes it next tries again
-    # to store the dead letter.
+    # The dead letter does not fit, even without its traceback. Delay the job, so that it does not
+    # block the queue. The worker that takes it next tries again to store the dead letter.
     jobs_logger().warning("the dead letter of %s does not fit: %s", key, str(outcome))
     counted = marker.record._replace(attempts=marker.record.attempts + 1)
     postponing = yield from transaction(queue, Requeue(marker, counted, POSTPONEMENT), deadline)
@@ -221,7 +229,8 @@ def _after_refusal(queue: Queue, ending: Ending, deadline: float | None) -> Plan
         if outcome is not False:
             return outcome
     if isinstance(ending, Success):
-        # The work is done, so delete the job in whichever state it is, unless it has a newer value.
+        # This worker has lost the job, but its handler has succeeded. So that the work is not
+        # repeated, delete the job in whichever state it now is, unless it was put again.
         also = Draft().when(*_not_put_again(queue, marker)).then(*_result(queue, ending))
         yield from removal.remove_finished(queue, marker, also, deadline)
     return False

@@ -36,12 +36,12 @@ def _remove(queue: Queue, search: Search, deadline: float | None) -> Plan[bytes 
             return None
         job = removed[0]
         if freeing := removal.freeing_name(queue, job.marker):
-            with contextlib.suppress(errors.EtcdError):  # a leftover name key does no harm
+            with contextlib.suppress(errors.EtcdError):  # `put` ignores a name whose job is gone
                 yield from queue.commit_move(Draft().then(*freeing), deadline)
         return job.payload
 
-    # Always set a deadline: with one, the blocking client makes the write in another thread, where
-    # Ctrl-C cannot interrupt it.
+    # Always pass a deadline to `finished`: only then does the blocking client run `remove` in
+    # another thread, where Ctrl-C cannot lose a job that is already deleted.
     deadline = deadline or queue.engine.deadline(None)
     give_back = partial(_give_back, queue, removed)
     try:
@@ -53,12 +53,16 @@ def _remove(queue: Queue, search: Search, deadline: float | None) -> Plan[bytes 
 
 
 def _give_back(queue: Queue, removed: list[Taken], timeout: float) -> Plan[None]:
-    """Put back the job of an abandoned `get`; with the full UNDO_TIMEOUT, no caller is waiting."""
+    """Put back the job that `get` has removed after its caller timed out or was interrupted.
+
+    A `timeout` below UNDO_TIMEOUT means that the caller is waiting for this clean-up; otherwise it
+    runs in the background.
+    """
     if removed and timeout >= UNDO_TIMEOUT:
         yield from _restore(queue, removed.pop())
     elif removed:
-        # Put the job back in a single attempt, which goes on after the caller stops waiting: a
-        # retry could add the job twice.
+        # The caller waits only briefly. If that time runs out, let the write finish in the
+        # background instead of cancelling and repeating it, which could add the job twice.
         restoring = _restore(queue, removed.pop())
         until = queue.engine.clock() + timeout - GRACE
         with contextlib.suppress(TimeoutError):
@@ -66,7 +70,7 @@ def _give_back(queue: Queue, removed: list[Taken], timeout: float) -> Plan[None]
 
 
 def _restore(queue: Queue, job: Taken) -> Plan[None]:
-    """Put a job that was not delivered back in its place, unless its name has a newer job."""
+    """Put an undelivered job back in its place, unless a newer job was put with the same name."""
     keys = queue.keys
     marker = job.marker
     draft = Draft().then(put(keys.job + marker.job_id, job.payload))

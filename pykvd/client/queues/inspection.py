@@ -1,6 +1,9 @@
 """Counts, lists and describes queues, for `counts()`, `pykvctl queue` and the console.
 
 These callers need not know whether a queue has priorities.
+
+A job's *marker* is the key that holds its state (see `layout`). *Old items* and *old keys* are the
+jobs and keys in the format of releases up to 0.15.0 (see `adoption`).
 """
 
 from __future__ import annotations
@@ -139,7 +142,7 @@ def list_queues(engine: Engine, prefix: bytes) -> Plan[list[Summary]]:
 def find_queues(engine: Engine, prefix: bytes, since: int = 0) -> Plan[Found]:
     """Find the queues that have a key which was put after the revision `since`."""
     keys, revision = yield from find_keys(engine, prefix, _MAY_BE_OF_QUEUE, since)
-    if prefix:  # otherwise the old dead letters were among all keys
+    if prefix:  # old dead letters begin with `__failed/`, so they lie outside of `prefix`
         with contextlib.suppress(errors.PermissionDenied):
             keys |= (yield from find_keys(engine, FAILED + prefix, _MAY_BE_OF_QUEUE, since)).names
     names = (
@@ -149,12 +152,12 @@ def find_queues(engine: Engine, prefix: bytes, since: int = 0) -> Plan[Found]:
 
 
 def _name_to_open(name: bytes) -> bytes:
-    """`Queue` takes one slash off a name, so one that ends with a slash needs another."""
+    """Return the name to pass to `Queue`, which strips one final slash: double such a slash."""
     return name + b"/" if name.endswith(b"/") else name
 
 
 def _at_one_revision(queue: Queue, read: Callable[[], Plan[T]]) -> Plan[T]:
-    """Run a read of several requests, and again if its revision is compacted meanwhile."""
+    """Run `read`, whose requests share one revision; repeat it if that revision is compacted."""
     deadline = queue.engine.deadline(None)
     while queue.engine.clock() < deadline:
         with contextlib.suppress(errors.Compacted):
@@ -169,7 +172,8 @@ def _state(queue: Queue) -> Plan[_State]:
         get(keys.result, prefix=True, count_only=True),
         get(keys.ready, prefix=True, limit=FIRST_JOBS),
     )
-    # Few queues have old keys. So only count them here, and save the requests that read them.
+    # Few queues have old keys. So count those in the same request as the rest, and make the further
+    # requests that read them only if there are any.
     try:
         seen = yield from upkeep.survey(queue, None, *reads, *(yield from adoption.probes(queue)))
         has_old_keys = any(each.count for each in seen.others[len(reads) :])

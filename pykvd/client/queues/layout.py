@@ -1,5 +1,8 @@
 """The keys of a queue, and what they hold. No I/O.
 
+Besides its payload, each job has one small key, its *marker*, whose folder shows the job's state. A
+change of state *moves* the marker: one Txn deletes it and puts it into another folder.
+
 | key under `NAME#/` | holds                                                          |
 | ------------------ | -------------------------------------------------------------- |
 | `job/ID`           | the payload                                                    |
@@ -13,8 +16,9 @@
 | `result/ID`        | what the handler has returned, with a time to live             |
 
 An ID is a priority in five digits, a slash, a TIME, and 15 random digits. A TIME is 19 digits of
-Unix nanoseconds. So an ID ends in 34 digits. Workers of 0.15.0 skip such keys in nested folders,
-which keeps an old worker of the queue `a` from taking the keys of the queue `a/b` as jobs.
+Unix nanoseconds. So an ID ends in 34 digits. That matters to workers of 0.15.0: one that serves the
+queue `a` takes the keys under `a/` as jobs, but ignores those in subfolders that end in 34 digits.
+So it does not take the jobs of the queue `a/b`.
 """
 
 from __future__ import annotations
@@ -57,11 +61,11 @@ class Keys:
         return b"%b%b/%b" % (self.due, time_text(time), job_id)
 
     def run_of(self, worker_key: bytes) -> bytes:
-        """The prefix of a worker's markers."""
+        """The prefix `run/WORKER/` of the markers of the jobs that a worker is running."""
         return self.run + worker_key.removeprefix(self.worker) + b"/"
 
     def worker_of(self, run_marker: bytes) -> bytes:
-        """The key of the worker that has a marker."""
+        """The key `worker/WORKER` that belongs to the marker `run/WORKER/ID`."""
         return self.worker + run_marker.removeprefix(self.run).partition(b"/")[0]
 
     def marker(self, pair: KeyValue) -> Marker:
@@ -81,12 +85,12 @@ class Record(NamedTuple):
     """The value of a marker, which is empty for a new job without a name."""
 
     attempts: int = 0
-    """The attempts that are used up, without the one that is running."""
+    """The attempts that are used up, not counting one that is running."""
     unlimited: int = 0
-    """Failures in `claim` blocks without a limit of `attempts`; they count against no limit."""
+    """Failures in `claim(attempts=None)` blocks; kept apart, so that they use up no attempts."""
     name: bytes | None = None
     old_key: bytes | None = None
-    """For a job adopted from the layout of 0.15.0, its old key without the prefix `NAME/`."""
+    """If the job was stored by 0.15.0 or earlier (see `adoption`), its key then, after `NAME/`."""
     since: int = 0
     """When the job became ready, if that is not the time in its ID."""
 
@@ -118,7 +122,7 @@ class Marker(NamedTuple):
     key: bytes
     job_id: bytes
     revision: int
-    """The marker's `mod_revision`, which each move of the marker compares."""
+    """The marker's `mod_revision`; a Txn that moves the marker requires it to be unchanged."""
     record: Record
 
 
@@ -133,7 +137,7 @@ def encode_fields(fields: dict[str, Any]) -> bytes:
 
 
 def decode_fields(data: bytes) -> dict[str, object]:
-    """The fields of `encode_fields`; none if `data` is something else."""
+    """Decode the output of `encode_fields`; an empty dict if `data` is not a JSON object."""
     try:
         found = json.loads(data)
     except (ValueError, RecursionError):

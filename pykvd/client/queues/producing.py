@@ -1,7 +1,11 @@
 """Adds jobs to a queue.
 
-A new ID sorts behind all stored IDs of its priority, so the order does not depend on the producers'
-clocks. Only `operation` cannot read the queue, and goes by its host's clock.
+Workers get jobs in the order of their IDs, which consist of a priority and a time. A new ID is made
+to sort after all stored IDs of its priority, so the order does not depend on the producers' clocks.
+The exception is `Producer.operation`, which cannot read the queue, and uses its host's clock.
+
+A job may have a *name*, which no other job of the queue has: the key `name/NAME` holds that job's
+ID. A job's *marker* is the key that holds its state (see `layout`).
 """
 
 from __future__ import annotations
@@ -78,7 +82,7 @@ class Producer:
         return ItemPut(self._keys.job + job_id, operation, prefix_of(self._engine))
 
     def add(self, data: bytes, record: Record, also: Draft, deadline: float) -> Plan[bytes | None]:
-        """Add a job in one Txn with `also`; return its key, or None if those conditions fail."""
+        """Add a job in one Txn with `also`; return its key, or None if `also`'s conditions fail."""
         due = yield from self._queue.due_after(self._delay, deadline)
         (job_id,) = yield from self._next_ids(1, deadline)
         draft = Draft().then(*self._adding(job_id, data, record, due).success)
@@ -89,8 +93,8 @@ class Producer:
         engine = self._engine
         due = yield from self._queue.due_after(self._delay, deadline)
         (job_id,) = new_keys(self._priority, 1)
-        # Try an ID from this host's clock, on condition that no stored ID is later. That saves most
-        # puts the read of the last ID.
+        # Try an ID from this host's clock, on condition that no stored ID is later. This usually
+        # succeeds, and then the last stored ID need not be read.
         request = self._adding(job_id, data, NEW, due)
         start, end = self._later_than(job_id)
         request.compare.add(key=start, range_end=end, target=Condition.VERSION, version=0)
@@ -145,7 +149,7 @@ class Producer:
             pairs.update(keys.waiting(job_id, record._replace(old_key=marker.record.old_key), due))
             draft.then(*(delete(key) for key in (marker.key, delay_key) if key not in pairs))
         else:
-            # The job is running. When the run ends, its worker will see that the name's key is
+            # The job is running. When that attempt ends, its worker will see that the name's key is
             # newer than the marker, and will requeue the job with the delay in `delay/ID`.
             draft.when(version(ready_key) == 0)
             draft.then(put(delay_key, layout.time_text(due)) if due else delete(delay_key))
@@ -191,7 +195,10 @@ class Producer:
 def holder_of(
     queue: Queue, name: bytes, deadline: float | None
 ) -> Plan[tuple[bytes | None, Draft]]:
-    """Return the ID of the job with this name, if any, and a Txn that needs the name to be free."""
+    """Return the ID of the job with this name, or None, and a Txn with only conditions.
+
+    If the ID is None, those conditions hold for as long as the name stays free.
+    """
     key = queue.keys.name + name
     (found,) = yield from queue.read(get(key), deadline=deadline)
     is_free = Draft().when(mod_revision(key) == (found[0].mod_revision if found else 0))

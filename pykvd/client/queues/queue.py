@@ -1,4 +1,9 @@
-"""A client's handle on one queue, with the reads and writes that the other modules build on."""
+"""A client's handle on one queue, with the reads and writes that the other modules build on.
+
+A job's *marker* is the key that holds its state (see `layout`). A *move* is a Txn that changes that
+state, and a worker *takes* a job by moving its marker. A *member* is a pykvd server; it can choose
+the jobs to take itself. With etcd the client chooses them, in a *plain Txn* (see `taking`).
+"""
 
 from __future__ import annotations
 
@@ -36,9 +41,10 @@ T = TypeVar("T")
 PAGE: Final = 1000
 """The most keys that a scan reads at once."""
 MOVES_AT_ONCE: Final = 64
-"""The most moves in one write: half of etcd's default `--max-txn-ops`.
+"""The most moves in one write, each a nested Txn: half of etcd's default `--max-txn-ops`.
 
-etcd gives each nested Txn only what the outer one leaves of that limit.
+etcd allows a nested Txn only that limit minus the number of operations in the outer Txn. So the
+other half is left for the operations of a move.
 """
 FIRST_PRIORITY: Final = priority_text(0)
 """The priority of all jobs in a queue without priorities."""
@@ -51,7 +57,7 @@ class Hints:
     has_ready: bool = False
     """Whether further jobs were ready after the last one that was taken."""
     upkeep_at: float = -math.inf
-    """When a busy caller next surveys the queue (see `search`), by the client's clock."""
+    """When a busy caller next checks for due or abandoned jobs (`upkeep`), by `Engine.clock`."""
     contention: int = 0
     """Rises when a plain Txn loses a job to another worker, and falls with each success."""
     write_seconds: float = 0.0
@@ -60,7 +66,7 @@ class Hints:
 
 @lru_cache(maxsize=1024)
 def _hints(_client: object, _base: bytes) -> Hints:
-    """Return a queue's shared hints, which outlive the `Queue` objects that programs recreate."""
+    """Return a client's hints for a queue; cached, as programs may make a `Queue` for each call."""
     return Hints()
 
 
@@ -71,9 +77,9 @@ class Queue:
         self, engine: Engine, name: bytes, *, has_priorities: bool = False, inbox: bool = False
     ) -> None:
         self.engine = engine
-        # "a/" and "a" name the same keys, with or without priorities, because pykvctl cannot know
-        # which kind a queue is. A priority queue keeps the slash in `name` only to find its items
-        # of 0.15.0, whose keys contain it.
+        # The names "a/" and "a" give the same keys. That must hold for queues with and without
+        # priorities, because pykvctl cannot tell the two kinds apart. In 0.15.0 a priority queue
+        # did not strip the slash, so `self.name` keeps it, to find the jobs of that release.
         self.keys = Keys(name.removesuffix(b"/"))
         self.name = name if has_priorities else name.removesuffix(b"/")
         self.has_priorities = has_priorities
@@ -90,7 +96,7 @@ class Queue:
         return self.engine.writers.level >= Level.V0_16
 
     def key_of(self, marker: Marker) -> bytes:
-        """The job's key as `put` returned it; for an adopted job that is its old key."""
+        """The job's key as `put` returned it, also if that was a `put` of 0.15.0 or earlier."""
         old_key = marker.record.old_key
         return self.name + b"/" + old_key if old_key else self.keys.job + marker.job_id
 
@@ -156,10 +162,11 @@ class Queue:
         is_repeatable: bool = True,
         in_doubt: Callable[[], None] | None = None,
     ) -> Plan[TxnResult]:
-        """Commit a Txn that may use the spare room of a full store, since it leads to deletions.
+        """Commit a move, which may slightly exceed the storage quota.
 
-        `is_repeatable` says that a second run does nothing, so it may be retried with etcd too.
-        For `in_doubt` see `Engine.call`.
+        Otherwise workers could not finish jobs, and so free space, in a full store. `is_repeatable`
+        says that applying the Txn twice is harmless, so it may be resent after a lost response even
+        to etcd, which does not detect duplicates. For `in_doubt` see `Engine.call`.
         """
         method = methods.GUARDED_TXN if is_repeatable else methods.TXN
         request = Draft().request

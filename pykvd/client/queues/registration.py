@@ -1,4 +1,9 @@
-"""A worker's key and lease. While the key exists, other workers leave the worker's jobs alone."""
+"""A worker's key and lease. While the key exists, other workers leave the worker's jobs alone.
+
+To *take* a job, a worker moves the job's *marker*, the key that holds its state (see `layout`),
+under its own prefix `run/WORKER/`. To *give back* a job is to make it wait again without counting
+an attempt. A worker *joins* by writing its key, and *leaves* by deleting it.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +58,7 @@ class Registration(Generic[L]):
         self.may_exist = False
         """Whether a write of the worker's key was sent, and the worker has not left since."""
         self._writer: WriteIdentity | None = None
-        """The identity of the write that creates the worker's key, while its outcome is unknown."""
+        """The writer id (`core.identity`) of the joining write, while its outcome is unknown."""
 
     @property
     def is_kept(self) -> bool:
@@ -70,7 +75,7 @@ class Registration(Generic[L]):
         return lease_of(self.key) == self._lease_id
 
     def held(self, marker: Marker | None) -> Condition:
-        """A condition that holds while the worker lives and has this marker; never for None."""
+        """A condition that the worker's key exists and `marker` is unchanged; false for None."""
         if marker is None or not self.is_kept:
             return self.session.guard(never(self.key))
         guard = self.session.guard(mod_revision(marker.key) == marker.revision)
@@ -82,8 +87,8 @@ class Registration(Generic[L]):
     ) -> Plan[rpc.TxnResponse]:
         """Send a Txn with the condition that the worker lives; raises LeaseLost if it does not.
 
-        The first write instead *joins*: it grants the lease, and its last operation puts the
-        worker's key.
+        The first write has no such condition, and joins instead: it grants the lease, and its last
+        operation puts the worker's key.
         """
         if not self.has_joined:
             return (yield from self._join(request, take, deadline))
@@ -135,7 +140,8 @@ class Registration(Generic[L]):
     def give_back_others(self, running: Container[bytes], deadline: float | None) -> Plan[bool]:
         """Give back this worker's jobs whose markers are not in `running`; False if there are none.
 
-        Such markers are left by a take whose response was lost, or by a tool such as `undo`.
+        Such markers exist if the response to a write that took jobs was lost, or if a tool such as
+        `undo` has restored them.
         """
         found = yield from self._queue.scan(self.run, deadline=deadline)
         others = [self._queue.keys.marker(each) for each in found if each.key not in running]
@@ -157,8 +163,9 @@ class Registration(Generic[L]):
         if not self.may_exist:
             return
         self.let_go()
-        # Delete the worker's key only if it has no markers. A take that the network has delayed
-        # then either finds no key and does nothing, or comes first, and the loop frees its jobs.
+        # Delete the worker's key only if the worker has no markers, because an earlier write that
+        # takes jobs may still be in transit. If it arrives after the deletion, it finds no key and
+        # does nothing. If it arrives before, the deletion fails, and the loop gives its jobs back.
         draft = Draft().when(version(self.run, prefix=True) == 0).then(delete(self.key))
         while not (yield from self._send_leaving(draft.request, deadline)):
             if not (yield from self.give_back_others(running, deadline)):
@@ -170,8 +177,8 @@ class Registration(Generic[L]):
         yield from self.note_left(deadline)
 
     def _send_leaving(self, request: rpc.TxnRequest, deadline: float | None) -> Plan[bool]:
-        # If the joining write got no response, use its identity: members then refuse that write,
-        # should it still arrive.
+        # If the joining write got no response, it may still arrive and create the worker's key. So
+        # send this Txn under the same writer id: pykvd servers then refuse the older write.
         extension = Extension(WriteRequest(), self._writer) if self._writer else None
         timeout = bounded(self._engine, deadline)
         try:

@@ -1,4 +1,8 @@
-"""Removes a job in whichever state it is, or all jobs."""
+"""Removes a job in whichever state it is, or all jobs.
+
+A job's *marker* is the key that holds its state. A job that was put with a name also has the key
+`name/NAME`, and deleting that key *frees* the name (see `layout`).
+"""
 
 from __future__ import annotations
 
@@ -58,8 +62,9 @@ def _cancel(queue: Queue, key: bytes) -> Plan[bool]:
             return was_waiting
     while True:
         found = yield from _find(queue, job_id, deadline)
-        # Use `commit`, which does not resend a write with an unknown outcome to etcd: the second
-        # attempt would find the job gone, and report a wrong state.
+        # Use `commit`, not `commit_move`, which resends a write to etcd after a lost response. If
+        # the first write had applied, this loop would then find the job gone, and wrongly report
+        # that it was not waiting.
         if (yield from queue.commit(found.removal, deadline)):
             return found.is_waiting if found.exists else was_waiting
         if queue.engine.clock() >= deadline:
@@ -69,7 +74,10 @@ def _cancel(queue: Queue, key: bytes) -> Plan[bool]:
 def remove_finished(
     queue: Queue, marker: Marker, also: Draft, deadline: float | None
 ) -> Plan[None]:
-    """Remove a job that has succeeded after its worker lost it, in one Txn with `also`."""
+    """Remove a job whose handler has succeeded after its worker's claim was lost.
+
+    The removal is one Txn with the conditions and operations of `also`.
+    """
     while (found := (yield from _find(queue, marker.job_id, deadline))).exists:
         try:
             draft = Draft().when(*also.request.compare)
@@ -78,7 +86,7 @@ def remove_finished(
         except (errors.EtcdError, ValueError) as error:
             if not does_not_fit(error):
                 raise
-            return  # the result does not fit, so the job stays and runs again
+            return  # the handler's result in `also` does not fit, so the job will run again
         if not done or done.responses[0]:
             return
 
@@ -124,8 +132,8 @@ def clear(queue: Queue) -> Plan[int]:
 
 def _clear(queue: Queue) -> Plan[int]:
     keys = queue.keys
-    # Delete the items of 0.15.0 first. In the other order, an item that a worker adopts between the
-    # two steps would survive.
+    # Delete the jobs in the format of 0.15.0 first. Workers convert those to today's format
+    # (`adoption`), so in the other order a job converted between the two steps would survive.
     count = yield from adoption.clear(queue)
     folders = keys.job, keys.failed, keys.ready, keys.run, keys.due, keys.delay, keys.name
     done = yield from queue.commit(Draft().then(*(delete(each, prefix=True) for each in folders)))

@@ -1,8 +1,10 @@
 """Finds jobs for one call of `get`, `claim` or `work`, and tells it how long to sleep.
 
-A *survey* reads the queue's counts and workers, and then frees the jobs that are due or whose
-worker is dead (`upkeep`). Between two surveys a busy caller only takes jobs, and an idle one waits
-for the events of a watch.
+A *survey* reads the queue's counts and workers, and then *frees* (makes ready) the jobs that are
+due or whose worker is dead (`upkeep`). A *take* is the write that gives ready jobs to the caller
+(`taking`). Between two surveys a *busy* caller, one that keeps finding jobs, only takes; an *idle*
+one waits for the events of a watch. For each job, a pykvd server (a *member*) sends an event to
+only one idle worker: a *wake-up*. etcd sends every event to all workers.
 """
 
 from __future__ import annotations
@@ -40,16 +42,17 @@ BUSY_PAUSE: Final = 0.25
 POLL_PAUSE: Final = 1.0
 """Seconds between an idle worker's surveys if the servers send no wake-ups, as with etcd."""
 IDLE_PAUSE = 3.0
-"""Seconds between an idle worker's surveys otherwise; they find jobs if its watch has stalled."""
+"""Seconds between an idle worker's surveys if it gets wake-ups, in case its watch has stalled."""
 DUE_MARGIN: Final = 0.001
-"""Seconds after a due time at which a worker wakes, so that rounding does not make it early."""
+"""Seconds that a worker sleeps past a delayed job's due time, lest rounding wake it too early."""
 _MISSED: Final = "no item came in time"
 
 
 class Search:
     """One caller's search for jobs.
 
-    For `spread` and `running` see `upkeep.free_abandoned`.
+    `spread` gives the longest random delay for a job of a dead worker, and `running` identifies the
+    jobs that the caller is still running; see `upkeep.free_abandoned`.
     """
 
     def __init__(
@@ -109,8 +112,9 @@ class Search:
             moved += yield from upkeep.mark_unmarked(queue)
         yield from self._old.refresh(is_any=any(seen.others))
         self.taker.saw(self._revision, has_ready=bool(seen.ready.count) or True in moved)
-        # A move has either applied (True) or lost to another worker's (False). In both cases the
-        # survey is out of date, and more jobs may be due.
+        # `moved` has an entry for each job that this survey tried to free: True if that worked,
+        # False if another worker was first, or an error. After True or False the queue has changed
+        # since it was read, and more jobs may be due, so survey again at once.
         self.is_fresh = not any(isinstance(each, bool) for each in moved)
         due_at = math.inf if self.is_fresh else -math.inf
         if seen.delayed and (due := layout.time_in(seen.delayed[0].key[len(queue.keys.due) :])):
@@ -120,7 +124,10 @@ class Search:
         self._hints.upkeep_at = min(now + BUSY_PAUSE, due_at)
 
     def take(self, order: Order) -> Plan[list[Taken]]:
-        """As `Taker.take`; items of earlier releases come before the jobs of their priority."""
+        """Take jobs as `Taker.take` does, including jobs that releases up to 0.15.0 have stored.
+
+        Within one priority, those old jobs are taken first (see `adoption`).
+        """
         self.is_fresh = False
         priority = self._old.first_priority() if order.count_max else None
         if priority is None:

@@ -1,8 +1,9 @@
 """The write that deletes a worker's finished jobs and takes the first ready ones.
 
-A pykvd member chooses the jobs itself while it applies a *take* (`protos/writes.proto`). With etcd,
-a proxy or an older cluster, the client first reads the ready markers, and then moves them with a
-*plain Txn*, which uses only etcd's API.
+To *take* a job is to move its *marker*, the key that holds its state (see `layout`), from `ready/`
+to the worker's prefix. A pykvd server (a *member*) chooses the jobs itself while it applies a
+`Take` request (`protos/writes.proto`). With etcd, a proxy or an older cluster, the client first
+reads the ready markers, and then moves them with a *plain Txn*, which uses only etcd's API.
 """
 
 from __future__ import annotations
@@ -30,19 +31,22 @@ if TYPE_CHECKING:
     from pykvd.client.values import DeleteResult, TxnResult
 
 TAKE_MAX: Final = 256
-"""The most jobs that one take finishes, and the most that it takes."""
-#: The most jobs that one plain Txn finishes, and the most that it takes. A finished job needs two
-#: operations and a new one three. Three more are for the nesting, the read of the next markers, and
-#: the worker's key.
+"""The most finished jobs that one `Take` request deletes, and the most ready jobs that it takes."""
+#: The most finished jobs that one plain Txn deletes, and the most ready jobs that it takes.
+#: Deleting a job needs two operations and taking one needs three, hence the 5. The 3 are for the
+#: nested Txn, the read of the next ready markers, and the put of the worker's key.
 PLAIN_MAX: Final = (MAX_OPS - 3) // 5
 FALLBACKS: Final = 7
-"""How many further jobs a plain Txn for one job tries, if other workers took the first."""
+"""How many alternative jobs a plain Txn for one job lists, in case other workers take the first."""
 CONTENTION_MAX: Final = 6
-"""The limit of `Hints.contention`, and so of the random pause before a plain Txn."""
+"""The cap on `Hints.contention`, a score of jobs lost to other workers.
+
+The random pause before a plain Txn grows with that score.
+"""
 
 
 class Taken(NamedTuple):
-    """A taken job. For `get`, which keeps no marker, `marker` is the one that it deleted."""
+    """A taken job. For `Queue.get`, which deletes the job, `marker` is the deleted marker."""
 
     marker: Marker
     payload: bytes
@@ -56,7 +60,7 @@ class Order(NamedTuple):
     count_max: int
     """The most jobs to take."""
     finished: list[bytes]
-    """The IDs of the worker's finished jobs. The write removes from the list those it deletes."""
+    """The IDs of the worker's finished jobs. Those that the write deletes leave this list."""
     deadline: float | None = None
     before: bytes = b""
     """If not empty, only jobs with smaller IDs are taken."""
@@ -82,7 +86,7 @@ class Taker:
         self.has_ready = self._hints.has_ready = has_ready
 
     def take(self, order: Order) -> Plan[list[Taken]]:
-        """Carry out an order in one write; raises LeaseLost."""
+        """Delete and take the jobs that `order` asks for, in one write; raises LeaseLost."""
         if self._queue.has_member_support:
             with contextlib.suppress(errors.Unimplemented):
                 return (yield from self._by_member(order))
@@ -115,7 +119,7 @@ class Taker:
         return taken
 
     def by_txn(self, order: Order) -> Plan[list[Taken]]:
-        """As `take`, with etcd's calls. If the order takes no job, the write only deletes."""
+        """As `take`, but with a plain Txn. If `count_max` is 0, it only deletes finished jobs."""
         worker, count, finished, deadline, before = order
         keys = self._keys
         most = self._plain_max
@@ -127,7 +131,8 @@ class Taker:
             yield from self._give_way(deadline)
             (seen,) = yield from self._queue.read(reading, deadline=deadline)
             self.saw(seen.revision, has_ready=bool(seen))
-        # Skip a finished job that has a second marker, or the Txn would write its keys twice.
+        # A tool such as `undo` can give a running job a second marker under `ready/`. Do not take a
+        # job that this Txn also deletes as finished: a Txn may not write a key twice.
         markers = [each for each in map(keys.marker, seen or ()) if each.job_id not in ending]
         markers = [each for each in markers if not before or each.job_id < before]
         if count == 1:
@@ -163,7 +168,8 @@ class Taker:
         keys = self._keys
         following: list[Operation] = []
         for markers in reversed(choices):
-            # Fail if a marker was added since that sorts before a chosen one: its job goes first.
+            # Fail if a marker that sorts before a chosen one was added after `revision`, because
+            # that marker's job must be taken first.
             draft = Draft().when(mod_revision(keys.ready, markers[-1].key + b"\0") < revision + 1)
             for marker in markers:
                 job_key = keys.job + marker.job_id
@@ -209,7 +215,10 @@ class Taker:
         return [Taken(marker, job[0].value) for marker, job in pairs if job]
 
     def _give_way(self, deadline: float | None) -> Plan[None]:
-        """Pause at random if other workers were faster lately; etcd wakes them all for each job."""
+        """Pause for a random time if this client has lately lost jobs to other workers.
+
+        etcd wakes all idle workers for each job, so without a pause they would keep colliding.
+        """
         if self._hints.contention:
             pause = retry.after_conflict(self._hints.contention, self._hints.write_seconds)
             yield Pause(

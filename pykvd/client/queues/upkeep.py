@@ -1,8 +1,11 @@
 """Makes jobs ready again: delayed jobs that are due, jobs of dead workers, and unmarked jobs.
 
-A queue has no process of its own, so every client that looks for jobs does this upkeep. Each move
-is conditional on what the client has read, so any number of workers may try at once. A move that a
-full store refuses is left for a later survey.
+A job's *marker* is the key that holds its state (see `layout`). A job is *unmarked* if it lacks
+one, as after an `import`. A worker is *dead* once its lease has ended, which deletes its key.
+
+A queue has no process of its own, so every client that looks for jobs reads the queue's state (a
+*survey*) and does this upkeep. Each write is conditional on what the client has read, so any number
+of workers may try at once. A write that a full store refuses is tried again after a later survey.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ class Survey(NamedTuple):
     """A queue's state at one revision; long ranges have only their count, or their first keys."""
 
     now: int
-    """The member's Unix time in nanoseconds, just before the read."""
+    """The server's Unix time in nanoseconds, just before the read; with etcd, this host's."""
     began: float
     """The client's monotonic clock at the moment `now`."""
     jobs: RangeResult
@@ -48,7 +51,7 @@ class Survey(NamedTuple):
     running: RangeResult
     workers: RangeResult
     others: list[RangeResult]
-    """The results of the caller's own reads."""
+    """The results of the extra reads that were passed to `survey` or `outline` as `others`."""
     deleted: frozenset[bytes] = frozenset()
     """The markers that `survey` has left out, because their jobs' keys were deleted."""
 
@@ -64,10 +67,11 @@ class Survey(NamedTuple):
 
 
 def survey(queue: Queue, deadline: float | None, *others: Operation) -> Plan[Survey]:
-    """As `outline`, but without the markers of deleted jobs; raises Compacted.
+    """Read a queue's state, leaving out the markers of deleted jobs; raises Compacted.
 
-    If a user deletes a job's key directly, its marker stays until a worker tries to take it. Only
-    while there are such markers does this function read all keys of the queue.
+    If a user deletes a job's key directly, its marker stays until a worker tries to take the job.
+    Finding such markers means reading all keys of the queue, so that is done only if markers
+    outnumber jobs.
     """
     seen = yield from outline(queue, deadline, *others)
     if seen.markers <= seen.jobs.count:
@@ -124,7 +128,11 @@ def free_due(queue: Queue, seen: Survey, deadline: float | None) -> Plan[list[bo
 def abandoned(
     queue: Queue, seen: Survey, deadline: float | None, revision: int = 0
 ) -> Plan[list[Marker]]:
-    """Read the markers of dead workers, which lie in the gaps between the live workers' folders."""
+    """Read the markers of the jobs that dead workers were running.
+
+    A running job's marker is `run/WORKER/ID`. So this reads all of `run/` except the prefixes of
+    the live workers.
+    """
     if not seen.running.count:
         return []
     keys = queue.keys
@@ -135,7 +143,8 @@ def abandoned(
     for at in range(0, len(reads), MOVES_AT_ONCE):
         for found in (yield from queue.read(*reads[at : at + MOVES_AT_ONCE], deadline=deadline)):
             markers += map(keys.marker, found)
-    # Leave out markers newer than the survey: their worker may have registered since.
+    # Leave out markers newer than the survey: their worker may have started since, and so be alive
+    # although `seen.workers` lacks it.
     older = (each for each in markers if each.revision <= seen.workers.revision)
     return [each for each in older if each.key not in seen.deleted]
 
@@ -149,9 +158,10 @@ def free_abandoned(
 ) -> Plan[list[bool | Exception]]:
     """Count an attempt for each job of a dead worker, and have it wait again.
 
-    One of a worker's jobs may have killed it. So each gets a random delay of up to `spread`
-    seconds, and they are unlikely to run together again. The markers in `running` are left alone:
-    the caller still runs those jobs, although it has lost its lease.
+    If a worker had several jobs, one of them may have killed it. So each gets a random delay of up
+    to `spread` seconds, which makes it unlikely that the harmless jobs run beside that one again.
+    The markers in `running` are left alone: the caller still runs those jobs, although it has lost
+    its lease.
     """
     by_worker = defaultdict(list)
     for marker in (yield from abandoned(queue, seen, deadline)):
@@ -190,8 +200,9 @@ def mark_unmarked(queue: Queue) -> Plan[list[bool | Exception]]:
             pairs = keys.waiting(job_id, Record(name=names.get(job_id)), times.get(job_id, 0))
             draft = Draft().when(mod_revision(job.key) == job.mod_revision)
             draft.when(version(keys.ready + job_id) == 0)
-            # Rewrite the job's key, so that another worker's attempt at this repair fails even if
-            # the new marker has moved on by then.
+            # Rewrite the job's key to change its revision, so that the same repair by another
+            # worker fails. The check of `ready/` alone would pass again once the job is taken, and
+            # the job would get a second marker.
             touch = put(job.key, b"", ignore_value=True, ignore_lease=True)
             drafts.append(draft.then(touch, *(put(*pair) for pair in pairs)))
         return (yield from queue.commit_moves(drafts))

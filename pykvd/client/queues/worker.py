@@ -1,8 +1,13 @@
 """The logic of `Queue.work`: runs up to `concurrency` jobs at once, all under one lease.
 
-A *slot* is the capacity for one running job. Three kinds of threads or tasks share a `Worker`:
+A *slot* is the capacity for one running job. A *run* (`Run`) is one attempt at a job, and its
+outcome is an *ending* (`endings`). A *take* is the write that deletes finished jobs and gets new
+ones, by moving their *markers*, the keys that hold their state, under this worker's prefix
+(`taking`). A *survey* reads the queue's state (`search`).
 
-- One executes `run`, and makes all requests. It ends finished jobs and takes new ones.
+Three kinds of threads or tasks share a `Worker`:
+
+- One executes `Worker.run`, and makes all requests. It ends finished jobs and takes new ones.
 - One for each slot calls `begin`, the program's handler, and `report`.
 - The caller of `work` calls `expire` and `may_return`. It never waits for a server, so an
   unresponsive server delays neither a job's timeout nor an idle worker's stop.
@@ -49,17 +54,20 @@ if TYPE_CHECKING:
     from pykvd.common.clocks import Duration
 
 TTL: Final = 20
-"""Seconds after a process's death until its jobs are free for others."""
+"""The TTL of a worker's lease: seconds after its process dies until others can get its jobs."""
 STOP_POLL: Final = 0.25
 """Seconds between two calls of `stop.is_set()`. Polling works with any kind of event."""
 LEAVE_WAIT: Final = 0.5
 """Seconds that a stopped worker without jobs waits for the deletion of its key."""
 CHECK_PAUSE: Final = 3.0
-"""Seconds between two checks for jobs that are marked as this worker's but are not running."""
+"""Seconds between two checks for jobs that the store lists as this worker's, but no slot has.
+
+Such jobs are left by a take whose response was lost, and are given back to the queue.
+"""
 BACKOFF_MAX: Final = 4.0
 """The most seconds between two tries to reach the store."""
 FULL_DELAY: Final = 10
-"""The least seconds for which a job is delayed after its handler has raised NoSpace."""
+"""The minimum delay of a job, in seconds, after its handler has raised NoSpace (a full store)."""
 FULL_DELAY_MAX: Final = 300
 
 
@@ -85,7 +93,10 @@ class Run(Generic[L]):
         return self.worker.held(None if self.is_over else self.marker)
 
     def progress(self, data: bytes) -> Plan[bool]:
-        """Replace the job's payload; False if this attempt is over, or the name was put again."""
+        """Replace the job's payload; False if this attempt is over.
+
+        Also False if a producer has meanwhile replaced the job by a `put` with the same `name`.
+        """
         if self.is_over or not self.worker.is_kept:
             return False
         is_alive = self.worker.is_alive()
@@ -122,11 +133,15 @@ class Worker(Generic[L]):
         self._stop = stop
         self._what = f"the worker of {quoted(queue.name)}"
         self.wake: Signal
-        """The event that wakes `run`; the blocking or asyncio `work` sets this attribute."""
+        """The event that wakes `Worker.run`; `sync.slots` or `aio.slots` assigns this attribute."""
 
         # Shared by `run`, the slots, and the caller of `work`.
         self._running: dict[Run[L], float] = {}
-        """Maps each run in a handler to its deadline. The thread that pops a run reports it."""
+        """The deadline of each run whose handler is executing.
+
+        A run can end by returning and by timing out at once; only the thread that pops it from here
+        records its ending.
+        """
         self._reports: deque[tuple[Run[L], Ending]] = deque()
         self.error: BaseException | None = None
         """The error that `work` will raise. Once it is set, the worker takes no more jobs."""
@@ -151,7 +166,7 @@ class Worker(Generic[L]):
         self._check_at = math.inf
         self._has_started = False
         self._is_in_doubt = False
-        """Whether the last step has failed, so that a write may have applied without a response."""
+        """Whether the last `_step` has failed, so that a write may have applied unnoticed."""
 
     # For the slots
 
@@ -209,9 +224,9 @@ class Worker(Generic[L]):
         jobs_logger().warning(text, quoted(run.key), str(failure))
         self._full_streak += 1
         self._pause_until = self._clock() + _backoff(self._full_streak)
-        # The job keeps its place in the queue, so its delay must be longer than the worker's
-        # pauses. Otherwise a few jobs that always raise NoSpace would be first at each take, and
-        # block all others.
+        # The worker now pauses, and the job is delayed. After its delay the job returns to its old
+        # place, at the front of the queue, so the delay must outlast the worker's pauses. Otherwise
+        # a few jobs that always raise NoSpace would be first at each take, and block all others.
         delay = FULL_DELAY + BACKOFF_MAX * (self._full_streak - 1)
         return endings.given_back(run.marker, min(delay, FULL_DELAY_MAX))
 
@@ -236,7 +251,7 @@ class Worker(Generic[L]):
         self.wake.set()
 
     def interrupt(self, error: BaseException) -> None:
-        """Fail the running jobs, and leave without waiting for their handlers."""
+        """Fail the running jobs, and make the worker end without waiting for their handlers."""
         self.error = self.error or error
         self._is_interrupted = True
         for run in self._running.copy():
@@ -264,7 +279,7 @@ class Worker(Generic[L]):
     # For the thread or task that calls the store
 
     def run(self, start: Callable[[list[Run[L]]], None]) -> Plan[None]:
-        """Give jobs to `start` until the worker ends. Errors are left in `error`."""
+        """Take jobs and pass them to `start` until the worker ends; store any error in `error`."""
         try:
             try:
                 yield from self._queue.explained(self._work(start))
@@ -346,7 +361,11 @@ class Worker(Generic[L]):
         return self.slots - len(self.held) + len(self._finished)
 
     def _stay_registered(self) -> Plan[None]:
-        """Register, under a new ID if the lease is lost; give back taken jobs that no slot has."""
+        """Make sure that the worker has its key and lease; use a new ID if the lease is lost.
+
+        Periodically, and after a failed request, also give back the jobs that the store lists as
+        this worker's but that no slot has.
+        """
         worker = self._worker
         if worker.may_exist and not (worker.is_kept and worker.has_joined):
             self._endings += [(run, endings.Success(run.marker)) for run in self._finished]
@@ -430,7 +449,7 @@ class Worker(Generic[L]):
             start(runs)
 
     def _is_drained(self) -> bool:
-        """Whether no job is running, and a survey since the last one ended found none ready."""
+        """Whether no job is running, and a survey after the last job's end found no job ready."""
         if self.held or self._search.expects_job:
             return False
         if not self._search.is_fresh:

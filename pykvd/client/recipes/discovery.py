@@ -32,7 +32,8 @@ class Found(NamedTuple):
 def find_keys(engine: Engine, prefix: bytes, pattern: re.Pattern[bytes], since: int) -> Plan[Found]:
     """Find the keys with a prefix that contain `pattern`, and were put after the revision `since`.
 
-    Of a queue's keys, which may be millions, only the first ones are read.
+    A queue may have millions of keys, so when a page ends inside a queue, the rest of that queue is
+    skipped.
     """
     request = range_request(prefix, prefix=True, keys_only=True, limit=paging.FIRST_PAGE)
     request.min_mod_revision = since and since + 1

@@ -110,8 +110,9 @@ class Replica(Generic[V]):
         self.prefix = arguments.data("prefix", prefix)
         self._decode = decode
         self.on_change = on_change
-        #: Gives a plan that `follow` runs after each load and each batch of changes. If that raises
-        #: EtcdError, the mirror loads its prefix again.
+        #: A hook that `follow` runs after each full read of the prefix and each batch of changes.
+        #: If the hook's plan (see `core.steps`) raises EtcdError, the mirror loads its prefix
+        #: again.
         self.after_changes: Callable[[], Plan[None]] | None = None
         #: How often the prefix was read whole; the changes before each such load are unknown.
         self.loads = 0
@@ -140,7 +141,8 @@ class Replica(Generic[V]):
         self._watcher: Watcher | None = None
         self._waiters: set[Signal] = set()
         self._closing = self._engine.watches.signal()
-        #: In a forked child, the event that ends `FORK_PAUSE`.
+        #: In a forked child, setting this event makes the mirror connect at once, instead of
+        #: waiting for `FORK_PAUSE` seconds.
         self._needed: Signal | None = None
 
     def forked(self) -> None:

@@ -1,4 +1,4 @@
-"""The lease of a recipe: the caller's, or its own while it needs one."""
+"""The lease of a recipe such as a lock: one that the caller gives, or one granted on demand."""
 
 from __future__ import annotations
 
@@ -71,11 +71,11 @@ def is_kept(lease: KeptLease) -> bool:
 
 
 class Session(Generic[L]):
-    """Grants, renews and revokes the lease of one contender.
+    """Grants, renews and revokes the lease of one user of a lock, election or other recipe.
 
-    A lease that the servers may have is always recorded in `lease` or in `_owed`: from before
-    `begin_with` sends its write until the servers confirm the lease's end. So `give_up` can revoke
-    it, at whichever line an interrupt such as Ctrl-C arrived.
+    From before `begin_with` asks for a lease until the servers confirm its end, either `lease` has
+    that lease or `_owed` has a function that revokes it. So `give_up` can revoke the lease, at
+    whichever line an interrupt such as Ctrl-C arrived.
     """
 
     def __init__(
@@ -97,9 +97,9 @@ class Session(Generic[L]):
         self.ends_with_key = False
         """Whether servers end our own lease when the recipe's key is deleted."""
         self._owed: Revocation | None = None
-        """The pending revocation of a lease that this session no longer uses, or never got."""
+        """Revokes a lease that is no longer used, or whose grant has not been confirmed."""
         self._left: L | None = None
-        """The lease on which `_leave` is calling `let_go`, for `give_up` to repeat the call."""
+        """The lease whose renewal `_leave` is stopping; if interrupted, `give_up` finishes that."""
 
     @property
     def inherited(self) -> bool:
@@ -146,9 +146,9 @@ class Session(Generic[L]):
         """Grant the session's lease in the same Txn that puts the recipe's key.
 
         Returns None if the Txn ran no operation, or the lease has already expired. Raises
-        Unimplemented if the servers cannot do both in one write. After any other failure the caller
-        must call `give_up`, unless it passes its own `send` in place of
-        `expiring.write_with_leases`, and itself undoes a write whose outcome is unknown.
+        Unimplemented if the servers cannot grant a lease in a Txn. After any other failure the
+        lease may exist, so the caller must call `give_up`. A caller that passes `send`, which
+        replaces `expiring.write_with_leases`, must instead undo the write itself.
         """
         engine = self.engine
         self.granted_at = self.engine.clock()
@@ -241,8 +241,9 @@ class Session(Generic[L]):
         if revoke := self._owed:
             yield from undo(self.engine, revoke, failure, deadline)
             self._owed = None
-        # Repeat an interrupted `let_go` only after the revocation: the interrupt may have left the
-        # lock of the event `lost` held, and `let_go` would then hang.
+        # If Ctrl-C has interrupted `let_go`, which stops the renewals and sets the lease's `lost`
+        # event, call it again. Do so only after the revocation: the interrupt may have left that
+        # event's internal lock held, and `let_go` would then hang.
         if left := self._left:
             left.let_go()
             self._left = None

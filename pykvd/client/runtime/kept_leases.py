@@ -1,4 +1,8 @@
-"""The leases that this process's clients keep alive, which `BackgroundServer.advance` spares."""
+"""Lists the leases that this process's clients keep alive.
+
+When a test moves the server's clock with `BackgroundServer.advance`, these leases must not expire.
+A *keeper* is the part of a client that renews its leases.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +31,8 @@ _requests: Final[WeakValues[int, set[int]]] = WeakValues()
 def requesting() -> Iterator[Callable[[int], None]]:
     """Count leases as kept alive while the block requests them and hands them to a keeper.
 
-    Yields a function that takes the id of each such lease. Without it, `kept_leases` would miss a
-    lease that the server has granted but the keeper does not have yet.
+    Yields a function that takes the id of each such lease. Without this record, `kept_leases` would
+    miss a lease that the server has granted but the keeper does not have yet.
     """
     lease_ids: set[int] = set()
     _requests[id(lease_ids)] = lease_ids

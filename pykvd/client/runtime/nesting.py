@@ -2,7 +2,8 @@
 
 Until the handler returns, the interrupted call may hold a connection's lock, or be the reader of a
 shared socket or watch stream. A call in the handler that waited for those would deadlock. So calls
-at each *depth*, the number of interrupted calls below them, have their own connections and streams.
+at each *depth*, the number of interrupted calls on the same stack, have their own connections and
+streams.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 depth: Final = ContextVar("pykvd_depth", default=0)
-"""How many interrupted calls lie further up the stack. A thread that works for a call copies it."""
+"""The depth of the current call. A helper thread inherits the value of the call that started it."""
 
 
 def deeper(function: Callable[[*Ts], T], *arguments: *Ts) -> T:

@@ -27,16 +27,17 @@ T = TypeVar("T")
 WAKE = 0.25
 """A waiting caller wakes after so many seconds, to notice exceptions set by other threads."""
 SPARE = 0.02
-"""Seconds that a job's thread waits for another job, so that jobs in a loop reuse the thread."""
+"""Seconds that a thread waits for another `Job` after finishing one, so that a loop reuses it."""
 
 EXIT_WAIT = 0.5
 """The most seconds that Python's exit waits for started threads to begin."""
 
-#: Maps the `id()` of each job whose OS thread is started but has not run yet to its process ID.
+#: The `Job` objects whose OS thread is started but has not run yet. The key is the job's `id()`,
+#: and the value is the ID of the process that started it, since a forked child lacks that thread.
 _starting: dict[int, int] = {}
 _real_threads: set[int] = set()
 _spares: list[_Spare] = []
-#: The function as it was before any later monkey-patching.
+#: Saved at import, so that it still starts an OS thread after gevent has patched `_thread`.
 _start_real_thread = _thread.start_new_thread
 
 
@@ -124,8 +125,9 @@ class Job(Generic[T]):
             return is_started
         if in_greenlet():
             return _start(run)
-        # Start an OS thread even under gevent: a greenlet would be suspended whenever the present
-        # OS thread blocks, and would die with it.
+        # gevent has patched the process, but the caller is a plain OS thread. Start another OS
+        # thread: a greenlet would be suspended whenever the caller's thread blocks, and would die
+        # with that thread.
         return _start(partial(_as_real, run), _start_real_thread)
 
     def start_thread(self, name: str = "pykvd-client") -> None:
@@ -197,7 +199,10 @@ class Job(Generic[T]):
 
 @atexit.register
 def _let_threads_begin() -> None:
-    """At exit, wait for started threads to begin; early Python 3.11 crashes if one begins later."""
+    """At exit, wait until each thread that was started is running.
+
+    Early releases of Python 3.11 crash if a thread first runs while the interpreter shuts down.
+    """
     deadline = clocks.monotonic() + EXIT_WAIT
     while os.getpid() in _starting.copy().values() and clocks.monotonic() < deadline:
         threading.Event().wait(0.001)  # not `time.sleep`, which programs' tests patch

@@ -1,4 +1,8 @@
-"""A timer that delays starting a thread, so that a briefly held lock or lease starts none."""
+"""A timer for work that is usually cancelled before it is due.
+
+The client uses it to delay starting the thread that renews a lease or watches a lock, so that a
+briefly held lease or lock needs no such thread. The timer's own thread wakes once per *tick*.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ TICK: Final = 0.1
 """Seconds between two checks for functions that are due."""
 LONGEST_DELAY: Final = 2 * TICK
 IDLE_TICKS: Final = 5
-"""The timer's thread ends after so many ticks without a call."""
+"""The timer's thread ends after this many ticks in which no function was added or waiting."""
 
 
 class Timer:
@@ -42,7 +46,8 @@ class Timer:
         key = object()
         self._calls[key] = call
         self._was_used = True
-        # The thread serves later callers too, so it must not inherit this caller's context.
+        # The timer's thread serves later callers too, so it must not inherit this caller's context
+        # variables.
         if not (self._running.locked() or Context().run(Job(self._run).start)):
             raise RuntimeError("can't start new thread")
         return partial(self._calls.pop, key, None)
@@ -74,5 +79,5 @@ class Timer:
             if call := self._calls.pop(key, None):
                 try:
                     call()
-                except RuntimeError:  # no thread can start now, so try again at the next tick
+                except RuntimeError:  # `call` could not start a thread; retry at the next tick
                     self._calls[key] = call

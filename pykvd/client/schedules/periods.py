@@ -1,6 +1,7 @@
 """Divides time into the periods of a schedule. No I/O, and no clock.
 
-Moments are compared in UTC, because Python compares two times of one zone by the wall clock.
+A *period* lasts from one scheduled time to the next. Times are compared in UTC: Python compares two
+times of one zone by the wall clock, which repeats an hour when daylight saving ends.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _NICKNAMES: Final = {
 
 
 class Periods:
-    """The periods of a length or of a cron expression. Raises TypeError or ValueError."""
+    """Periods of a fixed length, or from a cron expression. Raises TypeError or ValueError."""
 
     def __init__(self, when: Duration | str, tz: tzinfo) -> None:
         self.tz = _checked_zone(tz)
@@ -52,7 +53,8 @@ class Periods:
         if isinstance(self._when, timedelta):
             start = now - (now - EPOCH) % self._when
             return start, start + self._when
-        # Within an hour that the clocks repeat, the search backwards can miss the latest start.
+        # In the hour that repeats when daylight saving ends, the backward search can miss the
+        # latest start. So search forwards again from the start that it finds.
         for start in self._starts(self._when, now, reverse=True):
             if start <= now:
                 latest = start
@@ -78,8 +80,9 @@ class Periods:
 def _with_ranges(expression: str) -> str:
     """Replace `*` by a range in the minute and hour fields, unless every hour is selected.
 
-    cronsim adjusts for daylight saving only if neither field begins with a star. Without that,
-    `*/20 2 * * *` would not run when the clocks skip 2:00, and run again when they repeat it.
+    cronsim adjusts for daylight saving only if neither field begins with a star. Without that
+    adjustment, `*/20 2 * * *` would not run when the clocks skip 2:00, and run again when they
+    repeat it.
     """
     minute, hour, days = expression.split(maxsplit=2)
     if hour in {"*", "*/1"}:
@@ -89,7 +92,8 @@ def _with_ranges(expression: str) -> str:
 
 def _cron_expression(text: str) -> str:
     fields = _NICKNAMES.get(text.strip().lower(), text).split()
-    # With a sixth field for seconds, cronsim skips a run when daylight saving begins.
+    # Refuse a sixth field, for seconds: with one, cronsim skips a scheduled time when daylight
+    # saving begins.
     if len(fields) != _CRON_FIELDS:
         raise ValueError(
             f"when: expected five fields as in '0 3 * * *', one of {', '.join(_NICKNAMES)}, "
@@ -106,7 +110,10 @@ def _length(given: object) -> timedelta:
 
 
 def _checked_zone(tz: object) -> tzinfo:
-    """Return a zone whose offset follows the date; a pytz zone, which has one, is replaced."""
+    """Check `tz`, and replace a pytz zone by a ZoneInfo.
+
+    A pytz zone keeps one UTC offset in date arithmetic, so it would miss daylight saving changes.
+    """
     if not isinstance(tz, tzinfo):
         raise TypeError(f"tz: expected a time zone such as a ZoneInfo, got {type(tz).__name__}")
     name = getattr(tz, "zone", None)
@@ -123,6 +130,7 @@ def _checked_zone(tz: object) -> tzinfo:
 def _name_of(tz: tzinfo) -> str:
     if isinstance(key := getattr(tz, "key", None), str) and key:  # the name of a ZoneInfo
         return key
-    # The text of other zones may contain a path or a memory address, so name their offsets.
+    # The name must be equal in all processes, but `str(tz)` may contain a path or a memory address.
+    # So name the zone by its UTC offsets in January and July.
     offsets = (datetime(2025, month, 1, tzinfo=tz).utcoffset() for month in (1, 7))
     return "/".join(dict.fromkeys(str(timezone(each or timedelta())) for each in offsets))

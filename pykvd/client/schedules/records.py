@@ -7,6 +7,10 @@
 | `<name>/lock/...` | the lock that a run holds |
 
 Both values are JSON objects with `"format": 1` and the fields of their class; times are ISO 8601.
+
+A *period* lasts from one scheduled time to the next, and is named by its start. A *run* is one call
+of the schedule's function, and counts as an *attempt* at its period until it succeeds. The
+*expression* is the schedule's cron expression or period length.
 """
 
 from __future__ import annotations
@@ -60,7 +64,10 @@ class Record:
     """The value of the key `last-run`. pykvd 0.15.0 writes only `period`, `host` and `pid`."""
 
     period: datetime
-    """The latest period that has run, or that a new expression skipped. It never decreases."""
+    """The latest period that has had a successful run, or was skipped. It never decreases.
+
+    A period is skipped if a new cron expression is first stored during it.
+    """
     host: str
     """The host of the process that set `period`; `pid` is its process ID."""
     pid: int
@@ -90,7 +97,7 @@ class Attempt:
 
     @property
     def failed_run(self) -> Run:
-        """The attempt's run as a failure, with `NO_REPORT` if it has stored no error."""
+        """The attempt's run, with the error `NO_REPORT` if the run has not stored an error."""
         return self.run if self.run.error else replace(self.run, error=NO_REPORT)
 
 
@@ -133,7 +140,8 @@ class Keys:
         record_pair, attempt_pair, holder = map(pair_of, responses)
         record = self._decoded(record_pair, _record)
         attempt = self._decoded(attempt_pair, _attempt)
-        # A process of pykvd 0.15.0 leaves the attempt's key behind when its run succeeds.
+        # Ignore an attempt whose period has since had a successful run: pykvd 0.15.0 does not
+        # delete `last-attempt` after a success.
         if attempt and record and record.run and record.run.period >= attempt.run.period:
             attempt = None
         return State(
@@ -141,8 +149,9 @@ class Keys:
             record_pair.mod_revision if record_pair else 0,
             attempt,
             attempt_pair.mod_revision if attempt_pair else 0,
-            # A lock key without a lease, which an import can leave, has no holder. Count the lock
-            # as free, so that the attempt to acquire it reports that key.
+            # A lock key without a lease, which an import can leave, never expires. Count the lock
+            # as free, or the schedule would wait for ever. Acquiring the lock then checks whether
+            # that key has a live holder (see `locks.line`).
             is_locked=bool(holder and holder.lease),
         )
 

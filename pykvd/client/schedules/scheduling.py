@@ -1,12 +1,17 @@
 """Decides when a call of `schedule` runs its function, and stores the outcome.
 
-A run takes the schedule's lock, stores its attempt, and calls the function. A success is recorded,
-and deletes the attempt; a failure adds its error and a pause to the attempt. A period is due only
-if it is later than the last successful run, so no clock can make a period run twice.
+A *period* lasts from one scheduled time to the next, and a *run* is one call of the function. The
+processes share two keys (see `records`): the *record* has the last successful run and the
+*expression* (cron or period length), and the *attempt* describes a run that has not succeeded yet.
 
-A call whose cron expression differs from the stored one skips the period in which the call began,
-and waits for the expression's next time. Calls that were already running are not affected, so
-deploying a new expression does not cancel a run that is due under the old one.
+For a run, a process takes the schedule's lock, stores the attempt, and calls the function. A
+success updates the record and deletes the attempt; a failure adds its error and a retry delay to
+the attempt. A period is due only if it is later than that of the last successful run, so even a
+wrong clock cannot repeat a period that has succeeded.
+
+A call of `schedule` whose cron expression differs from the stored one skips the period in which the
+call began, and waits for the expression's next time. Calls that were already running are not
+affected, so deploying a new expression does not cancel a run that is due under the old one.
 """
 
 from __future__ import annotations
@@ -42,13 +47,13 @@ if TYPE_CHECKING:
     from pykvd.client.txn import Condition
 
 TTL: Final = 20
-"""Seconds after a process's death until its run is free for another process."""
+"""The TTL of the lock's lease: seconds after a process dies until another can repeat its run."""
 STANDBY_POLL: Final = 1.0
 """Seconds between two checks whether another process is still running the function."""
 IDLE_POLL: Final = 60.0
 """The longest sleep in seconds, since the clock may be set or the keys changed meanwhile."""
 FIRST_PAUSE: Final = 10.0
-"""Seconds before the first retry in a period; at most a tenth of the period is used."""
+"""Seconds before the first retry of a failed run; capped at a tenth of the period's length."""
 SKEW: Final = timedelta(minutes=1)
 """A stored period further ahead of this host's clock than this is reported as clock skew."""
 
@@ -80,9 +85,9 @@ class Schedule(Generic[L]):
         self._first, self._first_end = periods.around(_now())
         self._has_started = False
         self._passes_first = False
-        """Whether this call skips `_first`, which began before its cron expression was stored."""
+        """Whether this call skips the period `_first`, as it does after a new cron expression."""
         self._reported_loss: Run | None = None
-        """The last run for which this call has logged that it never reported its end."""
+        """The latest run that this call has logged as lost, so that it is logged only once."""
         self._attempt: Attempt
         """The attempt of this process, from `begin` to `end`."""
         self._began = 0.0
@@ -110,8 +115,8 @@ class Schedule(Generic[L]):
             yield from self.abandon()
             yield from self.pace.outlast(error)
             return None
-        # Check `stop` only before storing the attempt: once stored, the attempt counts against the
-        # limit, so it must run.
+        # Check `stop` only before storing the attempt: once stored, it counts against the period's
+        # limit of `attempts`, so the function must be called.
         if attempt and self.pace.goes_on() and (yield from self._store_attempt(attempt)):
             self._attempt = replace(attempt, run=replace(attempt.run, started=self._local(_now())))
             self._began = self._engine.clock()
@@ -170,11 +175,14 @@ class Schedule(Generic[L]):
         return record is None or (record.expression, record.zone) not in {ours, (None, None)}
 
     def _is_passed(self, record: Record | None) -> bool:
-        """Whether this is a cron schedule whose record has reached the period `_first`."""
+        """Whether this is a cron schedule whose first period here has already run or been skipped.
+
+        `_first` is the start of the period in which this call of `schedule` began.
+        """
         return self._periods.is_cron and record is not None and record.period >= self._first
 
     def _with_expression(self, state: State) -> Record | None:
-        """Return the record that this call has to store at its start, if any."""
+        """Return the record updated with this call's expression; None if no write is needed."""
         record = state.record
         is_new = self._is_new(record)
         if is_new and self._periods.is_cron and not self._is_passed(record):
@@ -210,7 +218,11 @@ class Schedule(Generic[L]):
         return None
 
     def _report_obstacles(self, state: State, now: datetime) -> None:
-        """Log a wrong clock or a lost last attempt, which no other process would report."""
+        """Log two causes of a missing run that would otherwise go unnoticed.
+
+        One is a stored period far ahead of this host's clock. The other is a period's last allowed
+        attempt that ended without storing an outcome, as when its process died.
+        """
         if found := self._key_of_future(state, now):
             jobs_logger().error(
                 "%s is blocked: %s has the period %s, and the time here is %s. Unless this clock "
@@ -302,7 +314,10 @@ class Schedule(Generic[L]):
         return self._through_outages(store)
 
     def _through_outages(self, write: Callable[[], Plan[bool]]) -> Plan[bool]:
-        """Repeat a write until the store responds; after a stop, try once more and return False."""
+        """Repeat a write until the store responds, and return the write's result.
+
+        Once the event `stop` is set, the next failure ends the retries, and the result is False.
+        """
         while True:
             try:
                 is_written = yield from write()
@@ -316,7 +331,7 @@ class Schedule(Generic[L]):
                 return is_written
 
     def _raised(self, record: Record | None, period: datetime) -> Record:
-        """Return the record with `period`, unless it has a later one."""
+        """Return the record advanced to `period`; unchanged if its own period is later."""
         if record and record.period > period:
             return record
         run = record.run if record else None

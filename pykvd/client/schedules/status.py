@@ -42,11 +42,14 @@ class ScheduleStatus:
     attempts: int = 0
     """The attempts at the latest period, while none of them has succeeded."""
     next_run: datetime | None = None
-    """The next period or attempt; a time in the past means that no process has taken it up."""
+    """When the next period or retry is due; in the past if no process has started that run."""
 
 
 def schedule_status(engine: Engine, name: Data) -> Plan[ScheduleStatus | None]:
-    """Describe one schedule; None if it has no keys. Raises NameConflict for foreign values."""
+    """Describe one schedule; None if it has no keys.
+
+    Raises NameConflict if one of its keys has a value that no schedule has written.
+    """
     keys = Keys(name)
     state = yield from keys.read(engine)
     return _described(keys.name, state) if state.exists else None
@@ -59,13 +62,13 @@ def list_schedules(engine: Engine, prefix: bytes = b"") -> Plan[list[ScheduleSta
 
 
 def find_schedules(engine: Engine, prefix: bytes, since: int = 0) -> Plan[Found]:
-    """Find the names that may be schedules', among the keys put after the revision `since`."""
+    """Find possible names of schedules, from the keys that were put after the revision `since`."""
     keys, revision = yield from find_keys(engine, prefix, _ENDING, since)
     return Found({key.rpartition(b"/")[0] for key in keys}, revision)
 
 
 def describe_schedules(engine: Engine, names: list[bytes]) -> Plan[list[ScheduleStatus]]:
-    """Describe those of the names that are schedules', in few requests."""
+    """Describe the schedules with these names, in few requests; omit names that have none."""
     # `Keys` removes one final slash from a name. Append one, so that a name which itself ends with
     # a slash is not shortened.
     wanted = [Keys(name + b"/") for name in names]
@@ -75,12 +78,13 @@ def describe_schedules(engine: Engine, names: list[bytes]) -> Plan[list[Schedule
         reads = [read for keys in wanted[some] for read in keys.reads()]
         done = yield from commit(engine, Draft().then(*reads))
         for at, keys in enumerate(wanted[some]):
-            with suppress(errors.NameConflict):  # another program's key has the same ending
+            with suppress(errors.NameConflict):  # another program's key, named like ours
                 state = keys.state_of(done.responses[READS * at : READS * (at + 1)])
                 if state.exists:
                     found.append(_described(keys.name, state))
 
-    # Estimate each schedule's request bytes. One read is a range, whose two ends count as two keys.
+    # Estimate each schedule's request bytes. Its reads name `READS + 1` keys, because one of them
+    # is a range, with a start key and an end key.
     sizes = [(READS + 1) * (len(keys.attempt) + batches.OP_BYTES) for keys in wanted]
     yield from batches.in_batches(engine, sizes, send, lambda max_ops: max_ops // READS)
     return found
@@ -96,7 +100,8 @@ def _described(name: bytes, state: State) -> ScheduleStatus:
         last_run = attempt.previous or last_success
     elif attempt:
         last_run = attempt.failed_run
-    # Two releases of a program may have different expressions, so show the one written last.
+    # The keys `last-run` and `last-attempt` both store a cron expression or period length. These
+    # can differ while two releases of a program are running, so show the one written last.
     latest = attempt if attempt and state.attempt_revision > state.record_revision else record
     next_run = record.next_run if record else None
     if attempt and (latest is attempt or (latest and latest.expression == attempt.expression)):

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
     from pykvd.common.clocks import Duration
 
-    #: Makes the plan that revokes a lease, given a timeout.
+    #: A function that takes a timeout, and returns a plan (see `core.steps`) that revokes a lease.
     Revocation = Callable[[float | None], Plan[None]]
 
 
@@ -95,12 +95,13 @@ def write_with_leases(
     deadline: float | None,
     owe: Callable[[Revocation | None], None],
 ) -> Plan[rpc.TxnResponse]:
-    """Send a Txn that also grants the lease in `fields`; raises Unimplemented as `Extension` says.
+    """Send a Txn that also grants the lease in `fields`; raises Unimplemented at etcd.
 
     Before the Txn is sent, `owe` is called with a function that revokes the lease, and again
     whenever that function changes. So the caller can undo the write after a failure or an interrupt
-    at any line. While the Txn's outcome is unknown, the revocation carries the Txn's write
-    identity, which makes the servers refuse a delayed copy of the Txn.
+    at any line. While the Txn's outcome is unknown, the revocation is sent under the Txn's writer
+    id (see `core.identity`) with a later sequence number. The servers then refuse the Txn if it
+    arrives after the revocation.
     """
     lease_id = fields.leases[0].ID
     writers = engine.writers

@@ -10,7 +10,10 @@ from pykvd.pb import rpc_pb2 as rpc
 PAGE: Final = 1000
 """The most keys that one request reads; one page can cover many children with few keys."""
 SHORT_PAGE: Final = 16
-"""The page size while each child has `PAGE` keys or more, since only its first key is needed."""
+"""The page size after a listed name that has `PAGE` or more keys below it.
+
+The next name probably has as many, and one key is enough to list it.
+"""
 
 
 class Listing:
@@ -43,8 +46,9 @@ class Listing:
         self.children += found
         self.request.key = prefix_end(found[-1]) if ends[-1] else found[-1] + b"\0"
         # Use short pages while the children have many keys. A short page cannot show how many keys
-        # its child has, so judge by the previous child: the drop in `count` since the previous
-        # response is the number of keys that were read or skipped.
+        # its child has, so judge by the previous child. `count` is the number of keys from a page's
+        # start to the end of the range, so its drop since the previous response is the number of
+        # keys under the previous page's children.
         passed, self._left = self._left - count, count
         has_large_children = len(found) == 1 and max(len(keys), passed) >= PAGE
         self.request.limit = SHORT_PAGE if has_large_children else PAGE

@@ -1,8 +1,10 @@
 """Recognizes the keys that recipes write, ours and etcd's. No I/O.
 
-A queue has its keys under `NAME#/` (see `client.queues.layout`). Releases up to 0.15.0 stored
-*items* under `NAME/` instead, and kept their claims, delays and counters in *bookkeeping* keys.
-Those lie below the client's namespace, so `__claims/` and `__delays/` may be anywhere in a key.
+A *recipe* is a lock, election, barrier or queue. A queue has its keys under `NAME#/`: `job/ID` has
+a job's payload, `run/` the jobs that workers are running, and `worker/` one key for each worker
+(see `client.queues.layout`). Releases up to 0.15.0 stored *items* under `NAME/` instead, and kept
+their claims, delays and counters in *bookkeeping* keys. Those lie below the client's namespace, so
+`__claims/` and `__delays/` may be anywhere in a key.
 """
 
 from __future__ import annotations
@@ -31,7 +33,8 @@ _HELPER: Final = re.compile(rb"(\x00[0-9a-f]{1,16}|/waiters/\d+)\Z")
 # Matches the value of a lock's or semaphore's key: empty in etcd's recipe; host, process id and a
 # token in ours.
 _HOLDER: Final = re.compile(rb"\A\Z|(\A| pid \d+ )[0-9a-f]{16}\Z")
-# Matches a key under `NAME#/`. All but a name's key end with an ID, of a job or a worker.
+# Matches a key under `NAME#/`. Each ends with the ID of a job or a worker, except the keys in
+# `name/`, which end with the name that a producer gave to a job.
 _QUEUE_KEY: Final = re.compile(
     rb"(?P<queue>.*?)#/(?:(?P<folder>job|ready|delay|failed|result|run|due|worker)/"
     rb"(?:\d{19,34}/)?(?P<id>(?:\d{5}/)?\d{34})|name/.+)",
@@ -46,7 +49,7 @@ class QueuePlace(NamedTuple):
     folder: bytes
     """The first part after `NAME#/`, such as `job`."""
     id: bytes
-    """The ID of the job or worker; empty for a name's key."""
+    """The ID of the job or worker; empty for a key in the folder `name`."""
 
 
 def queue_place(key: bytes) -> QueuePlace | None:
@@ -78,8 +81,8 @@ def without_queue_work(deleted: list[KeyValue], written: list[bytes]) -> list[Ke
         ids.setdefault(place.queue, {}).setdefault(place.folder, set()).add(place.id)
     for queue, found in ids.items():
         jobs = found.get(b"job", set())
-        # The end of a `claim` deletes the worker's key with one job. If the worker's key went with
-        # several jobs, a user has deleted the prefix.
+        # The end of a `Queue.claim` block deletes one job together with its worker's key. No worker
+        # deletes its key together with several jobs, so then a user has deleted the prefix.
         is_worker = len(jobs) <= 1 or b"worker" not in found
         has_others = not found.keys() <= {b"job", b"run", b"name", b"worker"}
         if is_worker and not has_others and jobs and jobs == found.get(b"run"):

@@ -18,7 +18,7 @@ class Field(NamedTuple):
     """One field of a model of settings."""
 
     default: object
-    """The default, or a marker of the model's library if the field has none."""
+    """The default; for a field without one, `dataclasses.MISSING` or `PydanticUndefined`."""
     path: tuple[str, ...]
     """Where pydantic looks for the field in its input: at its alias, or else at its name."""
     is_bytes: bool
@@ -44,7 +44,10 @@ def fields_of(kind: object) -> dict[str, Field]:
 
 
 def _path(name: str, field: FieldInfo) -> tuple[str, ...]:
-    """Prefer a field's alias, because the constructor of a `BaseSettings` ignores its name."""
+    """Return the dict keys that lead to a field in pydantic's input: its alias, or else its name.
+
+    The alias comes first because a `BaseSettings` accepts a field with an alias only by that alias.
+    """
     alias = field.validation_alias
     for choice in alias.choices if isinstance(alias, AliasChoices) else [alias]:
         steps = choice.path if isinstance(choice, AliasPath) else [choice]

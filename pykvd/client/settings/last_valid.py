@@ -38,19 +38,19 @@ class Fallback(NamedTuple):
     replaces: str
     """The `digest` of the invalid values that this fallback stands in for.
 
-    While the keys have those values, a process whose model accepts them keeps the fallback key,
-    because processes with a stricter model still need it.
+    Processes may have different models, so those values may be valid for some. While the keys have
+    those values, such a process does not delete the fallback key, because the others still need it.
     """
 
     def encoded(self) -> str:
-        """Return the key's value; valid values are UTF-8."""
+        """Return the fallback key's JSON. Decoding `values` is safe: valid settings are UTF-8."""
         texts = {name: data.decode() for name, data in self.values.items()}
         fields = {"format": FORMAT, **self._asdict(), "values": texts}
         return json.dumps(fields, ensure_ascii=False)
 
 
 def fallback_of(pair: KeyValue | None) -> Fallback | None:
-    """Decode a fallback key; None if it is missing or has another value."""
+    """Decode a fallback key; None if it is missing or its value is not in the expected format."""
     with suppress(ValueError, AttributeError, RecursionError):
         match pair and json.loads(pair.value):
             case {"format": 1, "values": texts, "revision": int(at), "replaces": str(replaces)}:
@@ -99,7 +99,9 @@ class HistorySearch:
     def newest_valid(
         self, oldest: int, suspect: int, last: int
     ) -> Plan[tuple[dict[str, bytes], int] | None]:
-        """Return the newest valid values from revision `oldest` to before `last`, with a revision.
+        """Return the newest valid values and a revision that had them; None if there are none.
+
+        The search covers the revisions from `oldest` up to, but not including, `last`.
 
         `suspect` is the revision that probably made the settings invalid. The history from there on
         is searched first, and the older history only if that finds nothing.
@@ -113,7 +115,7 @@ class HistorySearch:
                 return found or (yield from self._before_changes(first, middle - 1))
 
     def _before_changes(self, first: int, last: int) -> Plan[tuple[dict[str, bytes], int] | None]:
-        """Return the newest valid values that the keys had just before a change in this range."""
+        """Return the newest valid values that preceded a change in revisions `first` to `last`."""
         names = self._model.names
         keys = {self._model.key(name) for name in names}
         revisions: list[int] = []

@@ -1,4 +1,9 @@
-"""Settings that follow a mirror of their keys, and keep the last values that were valid."""
+"""Settings that follow a mirror of their keys, and keep the last values that were valid.
+
+The *mirror* (`replica`) is a local copy of the keys, which a watch keeps up to date; after losing
+the watch it *loads* all keys again. While the keys are invalid, the last valid values are saved in
+the *fallback key*, for processes that start meanwhile (see `last_valid`).
+"""
 
 from __future__ import annotations
 
@@ -55,14 +60,15 @@ class LiveSettings(Generic[M]):
         self._valid: dict[str, bytes] | None = None
         """The stored values from which `value` was parsed."""
         self._valid_at = 0
-        """A revision at which the keys had those values."""
+        """A revision at which the keys had the values in `_valid`."""
         self._complete_for_load = 0
         """The mirror's count of `loads` when `_valid` was last known to be the newest valid state.
 
-        If the counts differ, the mirror has reloaded and may have missed valid values.
+        If `replica.loads` differs from this, the mirror has reloaded and may have missed valid
+        values.
         """
         self._reconciled: dict[str, bytes] | None = None
-        """The mirrored fields and fallback key for which `_reconcile` has finished."""
+        """The mirror's values when `_reconcile` last finished; it need not run again for those."""
 
     def start(self, timeout: Duration | None) -> Plan[None]:
         """Set the first `value`, from the loaded mirror, the history or the fallback key."""
@@ -91,7 +97,7 @@ class LiveSettings(Generic[M]):
             self.error = error
 
     def _take_mirrored(self) -> errors.InvalidSettings | None:
-        """Use the mirrored values, or return why they are invalid."""
+        """Set `value` from the mirror's values; if they are invalid, return the error instead."""
         loads = self.replica.loads
         revision = self.replica.revision
         try:
@@ -109,7 +115,7 @@ class LiveSettings(Generic[M]):
     # Agreeing on the last valid values
 
     def _reconcile(self, deadline: float) -> Plan[None]:
-        """Take the last valid values if the keys are invalid, and update the fallback key."""
+        """If the keys are invalid, set `value` to the last valid ones; update the fallback key."""
         mirrored = self.replica.pick(self._all_names)
         has_gap = self.error is not None and self._complete_for_load != self.replica.loads
         is_involved = self.error or self._fallback in mirrored
@@ -118,7 +124,7 @@ class LiveSettings(Generic[M]):
             if self.error:
                 yield from self._use_last_valid(stored, deadline, search=has_gap)
             if values_of(stored) != mirrored:
-                # The mirror is behind, and calls this again with the next changes.
+                # The mirror is behind the store. It calls `_reconcile` again when it catches up.
                 self._reconciled = None
                 return
             yield from self._update_fallback(stored, deadline, is_valid=self.error is None)
@@ -190,7 +196,8 @@ class LiveSettings(Generic[M]):
         with suppress(TimeoutError, errors.EtcdError):
             yield from self.replica.wait(done, engine.left(deadline))
             self._refresh()
-            # Remove the fallback key now, because a script may end before its mirror does that.
+            # Remove the fallback key now: a short script may exit before `_reconcile` removes it in
+            # the background.
             if self.replica.pick([self._fallback]):
                 stored = yield from read_keys(engine, model, self._all_names, 0, deadline)
                 if model.accepts(values_of(stored)):

@@ -92,7 +92,7 @@ class SettingsModel(Generic[M]):
         raise InvalidSettings(text, [place[0] for place, _ in faults if place])
 
     def _by_alias(self, inputs: Mapping[str, object]) -> dict[str, Any]:
-        """Move each field's input to where pydantic looks for it."""
+        """Key the inputs by their fields' aliases, as pydantic expects; an alias may be nested."""
         moved: dict[str, Any] = {}
         for name, value in inputs.items():
             *parents, last = self._fields[name].path
@@ -121,7 +121,8 @@ class SettingsModel(Generic[M]):
         try:
             return self._checked_writes(stored, changes, by_alias=False)
         except ValueError:
-            # Try again with aliases, because `BaseSettings` reads a nested model only by those.
+            # Try again with aliases, because pydantic's `BaseSettings` accepts the fields of a
+            # nested model only under their aliases.
             with suppress(ValueError):
                 return self._checked_writes(stored, changes, by_alias=True)
             raise
@@ -154,9 +155,10 @@ class SettingsModel(Generic[M]):
     def _reads_back(
         self, name: str, given: object, read: object, inputs: Mapping[str, object]
     ) -> bool:
-        """Whether a field has the given value, or what the model converts that value to.
+        """Whether `read`, a field's value after encoding and parsing, matches the `given` value.
 
-        The model may convert a text to a path, or a dict to a nested model, also inside a list.
+        It also matches if the model itself converts `given` to `read`: for example a text to a
+        path, or a dict to a nested model, also inside a list.
         """
         if contents(read) == contents(given):
             return True

@@ -1,9 +1,11 @@
 """Runs a lock or another recipe so that Ctrl-C cannot leave it half acquired.
 
-A signal handler may raise between any two instructions. If revoking the recipe's lease undoes it in
-any state (`ends_with_lease`), the calling thread makes the unary calls itself, which is faster.
-Waits, and all steps of other recipes, run in a helper thread, which gets no signals. After an
-interrupt, another thread undoes the work.
+A recipe's logic is a *plan*: a generator that yields I/O *steps*, such as a unary call or a wait
+(see `core.steps`). A signal handler may raise between any two instructions, so plans run in a
+helper thread, which gets no signals. After an interrupt, another thread undoes the work.
+
+Some recipes can be undone at any point just by revoking their lease (`ends_with_lease`). For those,
+the calling thread makes the unary calls itself, which is faster, until the plan has to wait.
 """
 
 from __future__ import annotations
@@ -48,7 +50,8 @@ class _Unfinished(NamedTuple):
 def _unary_calls(plan: Plan[T]) -> Plan[T | _Unfinished]:
     """Run `plan` until it ends or yields a step other than a unary call.
 
-    An interrupt closes `plan` instead of being thrown into it.
+    A failed call is thrown into `plan`. An interrupt such as Ctrl-C only closes `plan`; the caller
+    then undoes the work.
     """
     try:
         step = next(plan)
@@ -68,7 +71,7 @@ def _unary_calls(plan: Plan[T]) -> Plan[T | _Unfinished]:
 
 
 class Acquisition(BaseAcquisition[R]):
-    """One use of a lock or similar recipe by a blocking caller, safe from Ctrl-C."""
+    """A blocking caller's attempt to get and hold a lock or similar recipe, safe from Ctrl-C."""
 
     def __init__(self, runner: Runner, recipe: R, *, ends_with_lease: bool = False) -> None:
         super().__init__(recipe, ends_with_lease=ends_with_lease)
@@ -94,8 +97,10 @@ class Acquisition(BaseAcquisition[R]):
 
     def run(self, plan: Plan[T]) -> T:
         """Run the I/O steps of `plan`; on Ctrl-C, give up what was acquired."""
-        # The runner raises the depth only during I/O. But between two steps, too, an interrupted
-        # call may be the reader of the watch stream, which a wait for a lock needs.
+        # If this call comes from a signal handler, the interrupted call may be the reader of the
+        # shared watch stream, and waiting for a lock on that stream would deadlock. `deeper` gives
+        # this call its own stream (see `runtime.nesting`). The runner does the same, but only for a
+        # handler that interrupts an I/O step, not for one that runs between two steps.
         if not self.has_won and is_reentrant():
             return deeper(self._run, plan)
         return self._run(plan)

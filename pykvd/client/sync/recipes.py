@@ -1,6 +1,7 @@
 """Locks, semaphores, elections and barriers: the recipes with blocking calls.
 
-Several threads may share an object: each use competes separately (see `locks.acquisitions`).
+Several threads may share an object: each of their attempts to acquire it competes separately (see
+`locks.acquisitions`).
 """
 
 # Written by `make generate` from pykvd/client/aio/recipes.py: change that one.

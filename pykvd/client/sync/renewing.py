@@ -44,7 +44,7 @@ class Renewer(PerProcess):
         """Held by the one thread that renews."""
         self._job: Job[None] | None = None
         self._new: dict[int, Callable[[], object]] = {}
-        """By lease id, the function that cancels a `_tell` call which is waiting in the timer."""
+        """For each new lease's id, a function that cancels the delayed wake-up of the thread."""
 
     def lost_event(self, lease_id: int) -> threading.Event:
         """The `lost` event, which all `Lease` objects with this id share."""
@@ -59,7 +59,7 @@ class Renewer(PerProcess):
         renewal = self._keeper.add(lease_id, ttl, lost.set, since)
         if renewal.due < clocks.monotonic() + LONGEST_DELAY:
             self._tell(lease_id)
-        else:  # delay the thread's start, since most locks are released before then
+        else:  # delay the thread's start: most leases serve a lock that is released sooner
             self._new[lease_id] = self._runner.call_soon(partial(self._tell, lease_id))
 
     def forget(self, lease_id: int) -> None:
@@ -99,8 +99,9 @@ class Renewer(PerProcess):
         while self._has_work() and self._running.acquire(blocking=False):
             try:
                 self._job = job
-                # Create the lock here, so that it suits this thread if gevent has patched
-                # `threading`.
+                # Create the lock anew: if gevent has patched `threading` since the old one was
+                # made, this thread may be a greenlet, and waiting on the old lock would block all
+                # greenlets.
                 self._changed = threading.Lock()
                 self._renew()
             except ClientClosed:

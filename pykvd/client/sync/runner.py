@@ -1,4 +1,4 @@
-"""Runs plans with blocking calls."""
+"""Runs plans with blocking calls. A *plan* is a generator that yields I/O steps (`core.steps`)."""
 
 from __future__ import annotations
 
@@ -79,7 +79,11 @@ class Runner(PerProcess):
 
     def _begin(self) -> None:
         self._transports: dict[tuple[str, bool, int], Transport] = {}
-        """The transports, by endpoint, whether greenlets use them, and `nesting.depth`."""
+        """The transports, keyed by (endpoint, in a greenlet, `nesting.depth`).
+
+        Greenlets and real threads cannot share a connection, nor can a signal handler and the call
+        that it interrupted.
+        """
         self._lock = threading.RLock()
         self._ended = threading.Event()
         """Set when the transports are closed."""
@@ -117,7 +121,7 @@ class Runner(PerProcess):
         return self.resume(plan)
 
     def resume(self, plan: Plan[T]) -> T:
-        """Like `settle`, for a call that has begun, and so must go on while the client closes."""
+        """Run the rest of a call's `plan`, even if the client is closing; `close` waits for it."""
         return self.settle_late(self._as_call(plan))
 
     def settle_late(self, plan: Plan[T]) -> T:

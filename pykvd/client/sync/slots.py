@@ -1,4 +1,9 @@
-"""Runs the handlers of a blocking `work`: in threads, or for one slot in the calling thread."""
+"""Calls the program's handler for each job of a blocking `Queue.work`.
+
+A *slot* is the capacity for one running job; there are `concurrency` of them, each with a thread.
+With one slot and no `job_timeout`, the handler runs in the thread that called `work` instead. A
+`Run` is one attempt at one job. `queues.worker` makes the requests to the store.
+"""
 
 from __future__ import annotations
 
@@ -26,14 +31,14 @@ HUNG_MAX: Final = 20
 
 
 def work(runner: Runner, worker: Worker[Lease], handler: Callable[[Run[Lease]], object]) -> None:
-    """Run a worker until it ends, and raise its error."""
+    """Run a worker until it ends; if an error has ended it, raise that error."""
     runner.check()
     worker.wake = _Bell()
     owner = OwningProcess()
     slots = _Slots(worker, handler)
 
     def talk_to_store() -> None:
-        with contextlib.suppress(ClientClosed):  # the caller's thread notices that itself
+        with contextlib.suppress(ClientClosed):  # the loop below sees `runner.closed`
             runner.settle(worker.run(slots.start))
 
     try:
@@ -106,7 +111,7 @@ class _Slots:
         (self._bell if self._has_threads else self.callers_bell).set()
 
     def tend(self) -> None:
-        """Run a waiting job in the calling thread if the slot has none; else wait briefly."""
+        """Run a waiting job here if no slot threads are used; else check timeouts and wait."""
         if self._waiting and not self._has_threads:
             self._call(self._waiting.popleft())
         else:
@@ -135,8 +140,9 @@ class _Slots:
             except IndexError:
                 self._bell.wait()
                 continue
-            # Wake one more thread if jobs are left. Waking them one by one lets a single thread
-            # finish a batch of short jobs without context switches.
+            # Wake one more thread if jobs are left. Threads are woken one by one, not all at once,
+            # so that if the jobs are short, this thread can finish them before the others run,
+            # which saves context switches.
             if self._waiting:
                 self._bell.set()
             if not self._call(run):
@@ -145,7 +151,7 @@ class _Slots:
         self._bell.set()
 
     def _call(self, run: Run[Lease]) -> bool:
-        """Call the handler; False if the job's time was up before it ended."""
+        """Call the handler; False if the attempt has meanwhile timed out or been interrupted."""
         worker = self._worker
         returned = failure = None
         if not worker.begin(run):
@@ -154,7 +160,8 @@ class _Slots:
             self._in_handler.add(run)
             returned = call_back(self._handler, run)
         except BaseException as error:
-            # Whatever the handler raises fails its attempt; an interrupt also stops the worker.
+            # Whatever the handler raises fails its attempt. An interrupt, such as KeyboardInterrupt
+            # or SystemExit, also stops the worker.
             is_interrupt = not isinstance(error, Exception)
             if self._owner.inherited or (is_interrupt and not self._has_threads):
                 raise

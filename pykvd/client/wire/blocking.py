@@ -75,7 +75,7 @@ class BlockingTransport:
                 self._congested = None
             connection.wait(call, deadline, over)
         except TimeoutError:
-            if clocks.monotonic() < deadline:  # so a signal handler has raised the error
+            if clocks.monotonic() < deadline:  # not our timeout: a signal handler raised it
                 connection.cancel(call)
                 raise
             connection.doubt(started)
@@ -231,8 +231,9 @@ class BlockingTransport:
 class BlockingStream:
     """A gRPC stream on a connection that threads share; see `pykvd.client.transport.Stream`.
 
-    Plans call `send`, `interrupt` and `close` without the runner, so these raise the depth
-    themselves while they hold the connection's lock (see `runtime.nesting`).
+    A signal handler that used this connection while its lock is held would deadlock.
+    `nesting.deeper` gives such a handler other connections. `sync.runner` applies it to most I/O,
+    but `send`, `interrupt` and `close` are called directly, so they apply it themselves.
     """
 
     def __init__(self, connection: Connection, call: Call) -> None:
