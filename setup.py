@@ -156,6 +156,18 @@ def require_compiler():
         )
 
 
+def throw_with_one_argument(extensions):
+    """Patch the build's copy of mypyc's runtime, which calls `throw(type, value, traceback)`.
+
+    Python 3.12 deprecates that form. In a program that turns warnings into errors, as test suites
+    do, the warning would replace each exception that passes through a compiled `await`.
+    """
+    files = (Path(name) for each in extensions for name in each.sources)
+    (runtime,) = (file for file in files if file.name == "misc_ops.c")
+    before, after = runtime.read_text().split("(_m, type, value, traceback, NULL)")
+    runtime.write_text(f"{before}(_m, value, NULL){after}")
+
+
 def description():
     """The README without pictures and links into the checkout, which a package index lacks."""
     text = re.sub(r":\n\n!\[.*", ".", Path("README.md").read_text(encoding="utf-8"))
@@ -171,6 +183,7 @@ if os.environ.get("PYKVD_COMPILE") == "1":
     extensions = mypycify(
         COMPILED, opt_level=level, debug_level="0", multi_file=True, group_name="pykvd"
     )
+    throw_with_one_argument(extensions)
     if sys.platform == "linux":
         # Or every call between two compiled functions would go through the dynamic linker's table.
         for each in extensions:
