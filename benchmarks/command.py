@@ -41,7 +41,8 @@ class Measurement(click.Command):
         amount("--rounds", 3, "The figures are medians of so many.")(self)
         if not columns:
             text = (
-                "With commas: pykvd, etcd, releases, or directories with another build or checkout."
+                "With commas: pykvd, etcd, releases, directories with another build or checkout, "
+                "or virtual environments of another Python."
             )
             click.option("--servers", default=servers, help=text)(self)
 

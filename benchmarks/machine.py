@@ -13,7 +13,7 @@ from pathlib import Path
 from statistics import median
 
 from benchmarks.report import number
-from benchmarks.servers import kind_of
+from benchmarks.servers import kind_of, python_of
 
 
 def version(name: str) -> str:
@@ -22,6 +22,11 @@ def version(name: str) -> str:
         return name
     told = subprocess.check_output([*kind_of(name).command, "--version"], text=True)
     return told.splitlines()[0].replace(" Version:", "") + " compiled" * ("Build: compiled" in told)
+
+
+def python_version(name: str) -> str:
+    """The version of the Python that runs a server, as in "Python 3.11.2"."""
+    return subprocess.check_output([*python_of(name), "--version"], text=True).strip()
 
 
 def describe(servers: Iterable[str]) -> str:

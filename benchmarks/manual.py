@@ -18,7 +18,7 @@ import click
 from benchmarks.chart import chart
 from benchmarks.command import Measurement, only, require
 from benchmarks.errors import BenchmarkError
-from benchmarks.machine import describe, version
+from benchmarks.machine import describe, python_version, version
 from benchmarks.report import CPU, RATE, Round, Tables, markdown, medians, number
 from benchmarks.servers import REPOSITORY
 
@@ -35,12 +35,17 @@ class Part(NamedTuple):
     titles: str = ""
     #: A pattern for further titles, which are shown at the mark `NAME-details`.
     details: str = ""
+    #: Whether the columns are the pure build on two Pythons, instead of the two builds.
+    compares_pythons: bool = False
 
 
 PARTS = {
     "steady": Part("steady --seconds 2", "--seconds 0.2", "CPU|median"),
     "etcd-tool": Part(
         "etcd-tool --only 'put(-1|-10k)?|stm|cluster-(put-1|put|get)'", "--scale 0.02"
+    ),
+    "pythons": Part(
+        "etcd-tool --only 'put(-1)?|cluster-get'", "--scale 0.02", RATE, compares_pythons=True
     ),
     "outages": Part("outages --only '(?!failover).*'", "--only killed", "pause", "(?!pause)"),
     "neighbours": Part("neighbours --only 'lists|delete'", "--only lists", "worst (Put|Get)"),
@@ -118,22 +123,32 @@ def _resume(file: Path, servers: list[str]) -> Any:
 
 @click.command("manual", help=__doc__)
 @click.option("--compiled", default="build/compiled", help="The directory of the compiled build.")
+@click.option("--debian", default=".venv", help="A virtual environment of Debian's Python.")
 @click.option("--results", default="build/figures", type=Path, help="The directory of the rounds.")
 @click.option("--rounds", default=3, type=click.IntRange(3), help="Of each part.")
 @click.option("--again", multiple=True, type=click.Choice(list(PARTS)), help="Repeat this part.")
 @click.option("--trial", is_flag=True, help="One tiny round, and copies of the pages in RESULTS.")
 @only(PARTS)
 def command(
-    compiled: str, rows: list[str], results: Path, rounds: int, again: tuple[str, ...], trial: bool
+    *,
+    compiled: str,
+    debian: str,
+    rows: list[str],
+    results: Path,
+    rounds: int,
+    again: tuple[str, ...],
+    trial: bool,
 ) -> None:
     group = cast("click.Group", click.get_current_context().find_root().command)
-    servers = {"pykvd": "pure", compiled: "compiled", "etcd": "etcd"}
     file = results / ("trial.json" if trial else "rounds.json")
     saved, failures = _resume(file, ["pykvd", compiled, "etcd"]), []
     saved["rounds"] |= {name: [] for name in again}
     results.mkdir(parents=True, exist_ok=True)
     for name in rows:
         part = PARTS[name]
+        servers = {"pykvd": "pure", compiled: "compiled", "etcd": "etcd"}
+        if part.compares_pythons:
+            servers = {each: python_version(each) for each in ("pykvd", debian)} | {"etcd": "etcd"}
         sub, *words = shlex.split(f"{part.call} {part.trial if trial else ''}")
         measurement, done = cast("Measurement", group.commands[sub]), saved["rounds"].get(name, [])
         params, names = measurement.make_context(sub, words).params, measurement.columns or servers

@@ -31,8 +31,13 @@ _MODULES = {
 
 
 def python_of(name: str) -> tuple[str, ...]:
-    """The command of an interpreter that imports this checkout, a release, or a directory."""
+    """The command of an interpreter that imports this checkout, a release, or a directory.
+
+    If the directory is a virtual environment, its interpreter imports this checkout.
+    """
     root = REPOSITORY if name in _MODULES else Path(name).resolve()
+    if (root / "pyvenv.cfg").is_file():
+        return "env", f"PYTHONPATH={REPOSITORY}", str(root / "bin" / "python"), "-P"
     if name in RELEASES:
         root = REPOSITORY / "build" / "releases" / name
         if not root.exists():

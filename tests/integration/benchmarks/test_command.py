@@ -146,6 +146,7 @@ def test_benchmark_figures_are_written_to_the_manual_only_after_all_rounds_finis
     rows = {
         "etcd-tool": {"Put, 100 clients": [RATE, CPU]},
         "outages": {"leader killed": ["pause of writes, s"], "cut off": ["failed calls"]},
+        "workers": {"no-op jobs": [RATE]},
     }
 
     def known_round(self, number, names, params):
@@ -164,6 +165,7 @@ def test_benchmark_figures_are_written_to_the_manual_only_after_all_rounds_finis
     versions = {"pykvd": "1", "build/compiled": "1 compiled", "etcd": "3"}
     monkeypatch.setattr(Measurement, "round", known_round)
     monkeypatch.setattr(manual, "version", versions.get)
+    monkeypatch.setattr(manual, "python_version", {"pykvd": "newest", ".venv": "Debian's"}.get)
     monkeypatch.setattr(manual, "describe", str)
     monkeypatch.setattr(manual, "require", str)
     monkeypatch.setattr(manual, "REPOSITORY", tmp_path)
@@ -183,6 +185,7 @@ def test_benchmark_figures_are_written_to_the_manual_only_after_all_rounds_finis
     assert "| leader killed | 3.0 | 1.0 | **2.0** |" in table
     assert "cut off" not in table
     assert "| cut off | 3.0 |" in (tmp_path / "docs/reference/benchmarks.md").read_text()
+    assert "| requests/s | newest | Debian's | etcd |" in new
     assert ratio == "<!-- figures: puts-pure -->3.0<!-- end -->"
     assert ">0.67<" in (tmp_path / "docs/images/speed.svg").read_text()
 
