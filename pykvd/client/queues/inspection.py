@@ -228,7 +228,7 @@ def _first_of_each_priority(queue: Queue, state: _State) -> Plan[list[Marker]]:
         revision = state.survey.jobs.revision
         (page,) = yield from queue.read(get(*rest, limit=FIRST_JOBS, revision=revision))
         markers += map(keys.marker, page)
-    return markers
+    return [each for each in markers if each.key not in state.survey.deleted]
 
 
 def _workers(queue: Queue, seen: upkeep.Survey) -> Plan[list[WorkerInfo]]:
@@ -272,10 +272,12 @@ def _delayed(queue: Queue, state: _State, limit: int) -> Plan[list[JobInfo]]:
     seen = state.survey
     revision = seen.jobs.revision
     jobs = []
-    if limit and seen.delayed:
-        read = get(seen.delayed[0].key, prefix_end(keys.due), limit=limit, revision=revision)
+    if limit and seen.delayed.count:
+        later = keys.due_at(seen.now + 1), prefix_end(keys.due)
+        read = get(*later, limit=limit + len(seen.deleted), revision=revision)
         (page,) = yield from queue.read(read)
-        for key, job in (yield from _jobs(queue, [*map(keys.marker, page)], revision)).items():
+        markers = [keys.marker(each) for each in page if each.key not in seen.deleted]
+        for key, job in (yield from _jobs(queue, markers[:limit], revision)).items():
             due = layout.time_in(key[len(keys.due) :])
             jobs.append(replace(job, due_in_s=max(due - seen.now, 0) / NANOSECONDS))
     return jobs + (yield from _old_jobs(queue, state, "delayed", limit - len(jobs)))

@@ -333,6 +333,16 @@ def test_queue_show_lists_the_delayed_jobs_that_are_due_first(cli, client, name)
     assert "first" not in cli("queue", "show", name, "--limit=0")
 
 
+def test_queue_show_leaves_out_only_the_jobs_whose_keys_were_deleted(cli, client, name):
+    queue = client.queue(name)
+    ready, soon, late = (queue.put("", delay=hours * 3600) for hours in (0, 2, 9))
+    client.delete(ready)
+    client.delete(soon)
+    shown = json.loads(cli("queue", "show", name, "--limit=1", "-wjson"))
+    assert [b64decode(job["key"]) for job in shown["first_delayed"]] == [late]
+    assert (shown["waiting"], shown["delayed"], shown["oldest_ready_seconds"]) == (0, 1, None)
+
+
 def test_queue_put_adds_a_job_whose_key_queue_cancel_takes(cli, client, name):
     place = name, "--namespace=/shop/"
     key = cli("queue", "put", *place, "later", "--delay=10m").strip()
