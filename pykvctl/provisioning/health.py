@@ -16,6 +16,7 @@ from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.hosts import url
 from pykvd.client.wire.proxy import Router
 from pykvd.common.etcd import methods
+from pykvd.common.formats import marker_key
 from pykvd.pb import rpc_pb2 as rpc
 
 #: The timeout of a health check, in seconds; a healthy member responds within it.
@@ -135,8 +136,6 @@ class Members:
 
         Such a jump leaves a key in the history, whose value is that earlier revision (`gaps.py`).
         """
-        from pykvd.store.mvcc.gaps import marker_key  # noqa: PLC0415 - slow to import
-
         request = rpc.RangeRequest(key=marker_key(revision), revision=revision - 1)
         with self._client(host) as client:
             markers = client.ask_once(methods.RANGE, request, TIMEOUT_S).kvs

@@ -23,6 +23,8 @@ BUMP_REVISION = 1_000_000_000
 """A restore raises the revision by a multiple of this, and a forced recovery by at least this."""
 RESTORE_MARKER = b"\0pykvd/restored/"
 """The prefix of the key that a restore puts and deletes; see `store/mvcc/gaps.py`."""
+REVISION_DIGITS = 19
+"""The most decimal digits of a revision."""
 DAEMON_HOLDINGS = 1
 """The format number in the names `daemon/holdings-*`; a daemon leaves other numbers alone."""
 DAEMON_LEASES = 1
@@ -56,3 +58,9 @@ class NewerFormatError(Exception):
             f"{f' ({what})' if what else ''}, and this one knows version {known}: the data are "
             "whole and unchanged; start the newer pykvd again"
         )
+
+
+def marker_key(restored: int) -> bytes:
+    """Return the key that a restore puts, and deletes at the revision `restored`."""
+    # The revision in the key makes each marker unique, and sorts the markers by age.
+    return RESTORE_MARKER + str(restored).zfill(REVISION_DIGITS).encode()

@@ -11,8 +11,8 @@ than any cluster writes.
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from pykvd.common.formats import BUMP_REVISION
-from pykvd.store.mvcc.gaps import SMALLEST_BUMP, Gap, marker_key
+from pykvd.common.formats import BUMP_REVISION, marker_key
+from pykvd.store.mvcc.gaps import SMALLEST_BUMP, Gap
 from pykvd.store.mvcc.store import Store
 from pykvd.store.mvcc.tables import META_TABLE, RECOVERY_KEY, RESTORED_KEY
 

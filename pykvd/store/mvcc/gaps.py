@@ -20,7 +20,7 @@ A cluster also skips revisions in this way at its first start after a restore or
 from typing import NamedTuple
 
 from pykvd.common.etcd.keyrange import prefix_end
-from pykvd.common.formats import RESTORE_MARKER
+from pykvd.common.formats import RESTORE_MARKER, REVISION_DIGITS, marker_key
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.index import Index
 from pykvd.store.mvcc.record import (
@@ -34,7 +34,6 @@ from pykvd.store.mvcc.record import (
 
 #: The smallest R - S (see the module's docstring) for which S+1 lies in the gap.
 SMALLEST_BUMP = 4
-_REVISION_DIGITS = 19
 
 
 class Gap(NamedTuple):
@@ -84,12 +83,6 @@ class Gaps:
         return found
 
 
-def marker_key(restored: int) -> bytes:
-    """Return the key of the marker that is deleted at the revision `restored`."""
-    # The revision in the key makes each marker unique, and sorts the markers by age.
-    return RESTORE_MARKER + str(restored).zfill(_REVISION_DIGITS).encode()
-
-
 def marker_records(before: int, restored: int) -> list[tuple[int, bytes]]:
     """The two records, with their ids, that raise a store's revision from `before`."""
     put = restored - 1
@@ -110,7 +103,7 @@ def find_gaps(index: Index, backend: Backend) -> Gaps:
     for key in index.deleted(RESTORE_MARKER, prefix_end(RESTORE_MARKER)):
         record_id = index.past[key][0]
         value = parse(backend.get(record_id)).value if record_id & FRESH else b""
-        if value.isdigit() and len(value) <= _REVISION_DIGITS:
+        if value.isdigit() and len(value) <= REVISION_DIGITS:
             gap = Gap(int(value), (record_id >> MAIN_SHIFT) - 1)
             if gap.before + 1 < gap.after:
                 following, _ = backend.slice_since((gap.before + 1) << MAIN_SHIFT, 1, 1)

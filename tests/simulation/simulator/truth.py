@@ -9,7 +9,8 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import TYPE_CHECKING, NamedTuple
 
-from pykvd.store.mvcc.gaps import Gap, Gaps, marker_key
+from pykvd.common.formats import marker_key
+from pykvd.store.mvcc.gaps import Gap, Gaps
 from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, parse
 from tests.harness.ranges import in_range
 from tests.simulation.simulator.raft_checks import Violation
