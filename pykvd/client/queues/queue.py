@@ -127,8 +127,7 @@ class Queue:
         request = Draft().then(*reads).request
         timeout = bounded(self.engine, deadline)
         response = yield from self.engine.call(methods.REPEATABLE_TXN, request, timeout)
-        if not (done := txn_result(request, response)):
-            raise errors.DataLoss("the server has refused a read without a condition")
+        done = txn_result(request, response)
         ranges = cast("list[RangeResult]", done.responses)
         return [RangeResult(done.revision, each.kvs, each.count, each.more) for each in ranges]
 

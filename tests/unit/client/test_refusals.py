@@ -112,18 +112,19 @@ class Etcd:
 
 
 @pytest.mark.parametrize(
-    ("call", "answer", "text"),
+    ("call", "answer"),
     [
-        (lambda db: db.txn().then(get("k")).commit(), {"succeeded": True}, "does not belong"),
+        (lambda db: db.txn().then(get("k")).commit(), {"succeeded": True}),
+        (lambda db: db.txn().then(get("k")).commit(), {}),
         (
             lambda db: db.txn().then(get("k")).commit(),
             {"succeeded": True, "responses": [{"response_put": {}}]},
-            "does not belong",
         ),
-        (lambda db: db.queue("q").get(timeout=1), {}, "refused a read without a condition"),
+        (lambda db: db.queue("q").get(timeout=1), {}),
     ],
 )
-def test_a_response_that_does_not_fit_its_request_raises_data_loss(server, call, answer, text):
+def test_a_response_that_does_not_fit_its_request_raises_data_loss(server, call, answer):
+    text = "does not belong"
     with Client(transport=Etcd(server, answer)) as db, pytest.raises(errors.DataLoss, match=text):
         call(db)
 
