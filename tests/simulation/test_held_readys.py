@@ -6,6 +6,7 @@ import pytest
 
 from pykvd.cluster.node.read.reads import BATCH_DELAY_MAX_S
 from pykvd.common.etcd.errors import Failure
+from pykvd.common.version import build
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.membership import Action, Member
 from tests.simulation.simulator.host import peer_url
@@ -33,6 +34,7 @@ def test_a_follower_installs_a_snapshot_despite_continuous_read_index_requests()
         assert script.world.counts["snapshot installed"] == 1
 
 
+@pytest.mark.skipif(build() == "compiled", reason="changes a compiled class")
 def test_a_leaders_read_is_batched_while_earlier_read_index_rounds_are_pending():
     """With rounds of their own, messages piled up at a slow leader of five (seed 9960113)."""
     with Script() as script:
