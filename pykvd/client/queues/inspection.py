@@ -106,7 +106,7 @@ class _State(NamedTuple):
 
 def counts(queue: Queue) -> Plan[QueueCounts]:
     """The numbers of jobs in each state, at one revision."""
-    return (yield from _at_one_revision(queue, lambda: _state(queue))).counts
+    return (yield from _at_one_revision(queue, lambda: _state(queue, count_only=True))).counts
 
 
 def summarize(queue: Queue) -> Plan[Summary]:
@@ -165,12 +165,13 @@ def _at_one_revision(queue: Queue, read: Callable[[], Plan[T]]) -> Plan[T]:
     raise errors.DeadlineExceeded("compactions have interrupted the count")
 
 
-def _state(queue: Queue) -> Plan[_State]:
+def _state(queue: Queue, *, count_only: bool = False) -> Plan[_State]:
+    """Read a queue's state; with `count_only`, without its first ready jobs."""
     keys = queue.keys
     reads = (
         get(keys.failed, prefix=True, count_only=True),
         get(keys.result, prefix=True, count_only=True),
-        get(keys.ready, prefix=True, limit=FIRST_JOBS),
+        get(keys.ready, prefix=True, limit=FIRST_JOBS, count_only=count_only),
     )
     # Few queues have old keys. So count those in the same request as the rest, and make the further
     # requests that read them only if there are any.
