@@ -22,7 +22,7 @@ OURS = {
         pool recent retry steps
     """,
     "pykvd.client.inputs": "arguments requests",
-    "pykvd.client.runtime": "endings finalizers forking log threads timer",
+    "pykvd.client.runtime": "endings finalizers forking log nesting threads timer",
     "pykvd.client.services": "cancellation",
     "pykvd.client.sync": "deferring runner",
     "pykvd.client.wire": "blocking endpoint limits proxy reasons reconnecting shared",
