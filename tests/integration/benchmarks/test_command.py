@@ -154,7 +154,7 @@ def test_benchmark_figures_are_written_to_the_manual_only_after_all_rounds_finis
         own = rows.get(self.name, {"": ["start, s"]}).items()
         found = {
             name: {row: dict.fromkeys(titles, value) for row, titles in own}
-            for name, value in zip(names, (3, 1, 2)[: len(names)], strict=True)
+            for name, value in zip(names, (3, 1, 2, 4)[: len(names)], strict=True)
         }
         return found, ["gone"] * ((self.name, number) in failing)
 
