@@ -138,14 +138,14 @@ def restore(
 ) -> Restored | None:
     """Restore an archived state into the data directory of one member of a new cluster.
 
-    Each member is restored in the same way, with the same revision or time. Unless `exact` is set,
-    the revision is raised above all in the archive, or by `bump_revision`, and further when the
-    cluster starts; the history stays. With `later_auth` a moment of which only the keys are known
-    gets the users, roles and leases of a later one. A `timedelta` for `at` is an age. Raises
-    ArchiveError, RestoreError, OSError.
+    Give every member the same `revision` or time `at`; a `timedelta` means that long ago. If the
+    archive lacks that moment's users, roles and leases, `later_auth` accepts later ones. The
+    history stays. The new cluster starts above every archived revision, or at least
+    `bump_revision` above the restored one; with `exact`, at the restored one. Raises ArchiveError,
+    RestoreError, OSError.
 
     With `if_missing` it does nothing and returns None if the directory has a store or the archive
-    is empty. Call it before each start, but not for a member of a cluster that still runs.
+    is empty. Use that before each start of a single server, not for a cluster's member.
     """
     return restore_moment(
         os.fspath(place),
@@ -263,9 +263,9 @@ def _check_not_started(catalog: Catalog, target: Target, store: Environment, rev
         first = timeline.oldest.first
         bump = first - revision
         if bump % BUMP_REVISION:
-            # A restore raises the revision by a multiple of BUMP_REVISION. This difference is none,
-            # so the cluster has jumped further when it started. Compute the restore's own amount as
-            # the restore did, since the cluster's id is derived from it.
+            # A restore raises the revision by a multiple of BUMP_REVISION. `bump` is no such
+            # multiple, so the timeline's cluster has skipped further revisions at its first start.
+            # Its id is derived from the restore's amount alone, so compute that amount again.
             earlier = (each.newest.last for each in catalog.timelines if each.newest.last < first)
             bump = amount_beyond(max(earlier, default=0), revision)
         cluster_id = restored_cluster_id(bootstrap, store, revision + bump)

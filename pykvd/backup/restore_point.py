@@ -41,11 +41,11 @@ def no_progress(_done: int, _total: int) -> None:
 class Restored:
     """The result of a restore.
 
-    `revision` and `time_ns` are those of the newest restored change; `bumped_to` is the lowest
-    revision for the new cluster, equal to `revision` with `exact`. `warnings` name objects
-    that could not be used, anything that is not as it was at that moment, and revisions of a
-    replaced store that will be used again. `time_ns` is 0 if a clock was wrong or there is no
-    change; `label_ns` is what the archive says even then.
+    `revision` and `time_ns` are those of the newest restored change. `time_ns` is 0 if there is no
+    change or a server's clock was wrong; `label_ns` is the time to show even then. The new cluster
+    starts at revision `bumped_to` or higher; with `exact`, at `revision`. `warnings` name unusable
+    backup files, data that may differ from the requested moment, and revisions that the new cluster
+    will give out a second time.
     """
 
     revision: int

@@ -32,16 +32,16 @@ def restore_snapshot(
 ) -> None:
     """Make the data directory of one member of a new cluster, as `pykvctl snapshot restore` does.
 
-    Gives a RuntimeWarning if `target.replaces` replaced nothing, if revisions of the replaced
-    store will be used again, or if the files stay root's. Raises RestoreError or OSError, and then
+    Gives a RuntimeWarning if `target.replaces` found no store to replace, if the replaced store's
+    revisions will repeat, or if root owns the new files. Raises RestoreError or OSError, and then
     leaves the old data in place.
 
     Args:
         path: a snapshot of pykvd or etcd, which may be compressed.
         target: the member to make.
-        bump_revision: by default the revision rises by at least `BUMP_REVISION` and the history
-            stays, and a file of etcd keeps its revision. 0 keeps the revision. With any other
-            amount it rises by at least that, and the history counts as compacted.
+        bump_revision: skip at least this many revisions, and discard the history; 0 does neither.
+            By default the history stays, and at least `BUMP_REVISION` revisions are skipped, but
+            none for a snapshot of etcd.
         skip_hash_check: accept a copied data file, which has no checksum.
         max_unpacked_bytes: the most bytes to take from a compressed file.
 

@@ -20,7 +20,7 @@ BACKUP_LINK = 1
 BACKUP_MARK = 1
 """The format number in `member/archive-mark`, which is replaced if it has another number."""
 BUMP_REVISION = 1_000_000_000
-"""A restore raises the revision by a multiple of this, and a forced recovery by at least this."""
+"""By default, a restore or --force-new-cluster skips at least this many revisions."""
 RESTORE_MARKER = b"\0pykvd/restored/"
 """The prefix of the key that a restore puts and deletes; see `store/mvcc/gaps.py`."""
 REVISION_DIGITS = 19

@@ -56,9 +56,9 @@ def omitted_protections(last: Settings, new: Settings, named: AbstractSet[str]) 
 def dropped_settings(last: Settings, new: Settings, named: AbstractSet[str]) -> list[str]:
     """Return the `last` settings that end only because the `new` ones omit them.
 
-    Left out are the settings that the user has ended on purpose: the `named` options, which the
-    Config sets explicitly, and protections, with the options that only configure one that was
-    turned off.
+    The result leaves out what the user has ended on purpose: the options in `named`, which the
+    Config sets explicitly, and protections such as `backup_to`, which never end by omission. If a
+    protection is turned off, its options, such as `backup_every`, are left out too.
     """
     ended = (name for name in _COMPANIONS if name in named and name not in new)
     intended = {*PROTECTIONS, *named, *(each for name in ended for each in _COMPANIONS[name])}

@@ -34,7 +34,8 @@ def make_space(
 ) -> Space:
     """Build the task that enforces the storage quota, frees space and owns the alarm NOSPACE.
 
-    With a retention, `expired` returns the revision up to which history has outlived it.
+    `expired` returns the revision up to which history is older than --auto-compaction-retention; it
+    is None without that flag.
     """
     local = node.local
     proposals = node.writes.proposals

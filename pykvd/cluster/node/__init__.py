@@ -10,7 +10,7 @@ membership, and `snapshot_transfer` helps a member that is behind.
 
 - `LocalMember`: this member's ids, settings and role.
 - `Applier`: the replicated state, which is the store, leases, users and members.
-- `Proposals`: the way of a write.
+- `Proposals`: passes writes to Raft, and responds to their callers.
 - `LocalReads`: the wait before a linearizable read.
 - `Peers`: calls to other members, and their handlers.
 """

@@ -7,7 +7,7 @@ from pykvd.store.apply.applier import Applier
 
 
 class Usage:
-    """The size of the store beside its quota; a `quota` of 0 or less means no limit."""
+    """Compares the store's size with its quota; a `quota` of 0 or less means no limit."""
 
     def __init__(self, applier: Applier, quota: int) -> None:
         self._applier = applier
