@@ -41,21 +41,24 @@ _spares: list[_Spare] = []
 _start_real_thread = _thread.start_new_thread
 
 
-def _has_patched(module: str, question: str) -> bool:
-    ask = getattr(sys.modules.get(module), question, None)
-    return bool(ask and ask("select"))
-
-
 def under_eventlet() -> bool:
     """Whether eventlet has patched the process."""
-    return _has_patched("eventlet.patcher", "is_monkey_patched")
+    has_patched = getattr(sys.modules.get("eventlet.patcher"), "is_monkey_patched", None)
+    return bool(has_patched and has_patched("select"))
+
+
+def _under_gevent() -> bool:
+    has_patched = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
+    # gevent patches `_thread` well before `select`. A real thread that started another one in
+    # between would get a greenlet, which dies with that thread.
+    return bool(has_patched and (has_patched("select") or has_patched("_thread")))
 
 
 def _is_patched() -> bool:
     # Test for the module first, which is quick: this function runs in every call of a client.
     if "greenlet" not in sys.modules:
         return False
-    return _has_patched("gevent.monkey", "is_module_patched") or under_eventlet()
+    return _under_gevent() or under_eventlet()
 
 
 def in_greenlet() -> bool:

@@ -43,3 +43,17 @@ def test_a_lock_is_renewed_and_its_deletion_is_noticed(server, name, patch, take
     # Python complains at the end of a thread that was started before eventlet's patch.
     quiet += "sys.unraisablehook = id\n"
     run(IMPORT + quiet + "".join(steps) + HOLD, server.endpoint, name)
+
+
+def test_a_lock_is_renewed_if_its_thread_starts_while_gevent_is_patching(server, name):
+    # `patch_all` patches threads first, and a busy machine takes a while for the other modules.
+    slow_patch = """
+import logging, gevent.monkey
+logging.disable()
+lock.release()
+lock.acquire()
+gevent.monkey.patch_thread()
+wait_until(lambda: not db._runner._timers[False]._calls)
+gevent.monkey.patch_all()
+"""
+    run(IMPORT + TAKE + slow_patch + HOLD, server.endpoint, name)
