@@ -89,7 +89,7 @@ def test_gunicorn_workers_share_a_store_and_follow_changes_across_a_reload(path,
         web.check_counter()
         with pykvd.open(path) as db:
             db.put("config/greeting", "Hi")
-            web.wait_for(1, "Hi")
+            web.wait_for(2, "Hi")
             db.put("config/greeting", b"no text: \xff")
             web.wait_for(2, "Hi")  # the last good value
             db.delete("config/greeting")
