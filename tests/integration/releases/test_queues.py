@@ -27,6 +27,9 @@ stop = threading.Event()
 signal.signal(signal.SIGTERM, lambda *_: stop.set())
 with pykvd.Client(endpoints, timeout=60) as client:
     def handle(job):
+        # Only old workers are woken for old jobs. One that kept up would leave the new worker none.
+        if name == "old":
+            stop.wait(0.5)
         client.put(b"done/%b/%b" % (job.value, name.encode()), "")
 
     client.queue("jobs").work(handle, stop=stop, **{"concurrency": 4} if name == "new" else {})
