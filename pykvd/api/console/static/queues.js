@@ -37,7 +37,7 @@ function queueCard({ name, counts, oldest_ready_s: oldest, workers, note: remark
   const points = [...(lengths.get(name)?.slice(1 - POINTS) ?? []), { at: now(), length: counts.waiting }];
   lengths.set(name, points);
   const drawing = plot("Length", points.map(({ at }) => at), [{ name: "waiting", values: points.map(({ length }) => length) }], { write: count, small: true });
-  // A plot's listeners hold its own elements, so a new key makes `refill` replace it.
+  // A new key makes `refill` replace the plot; if patched, it would keep old listeners.
   drawing.dataset.key = performance.now();
   const numbers = { Waiting: counts.waiting, Running: counts.claimed, Delayed: counts.delayed, Failed: counts.failed, Workers: workers };
   const age = ["Oldest ready job", oldest === null ? "–" : seconds(oldest)];

@@ -1,5 +1,5 @@
 // Starts the program, and asks again for what fails to load: browsers drop their requests when the
-// machine changes networks. Nothing would repeat an import of this file, so it has none.
+// machine changes networks. This file imports nothing, since nothing would retry that.
 
 const TRIES = 10;
 const PAUSE_MS = 300;

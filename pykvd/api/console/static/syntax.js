@@ -4,7 +4,7 @@ import { h } from "./dom.js";
 
 export const TOKENS = /"(?:[^"\\\n]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 
-/** A bracket before a word begins a section of INI or TOML instead. */
+/** The start of JSON, but not an INI or TOML section such as [db]. */
 const JSON_START = /^\s*(\{|(\[\s*)+([\]{"]|(-?[\d.e+]+|true|false|null)\s*([,\]]|$)|$))/;
 
 /** Load the library. As in start.js, a failed load is repeated. */
