@@ -158,9 +158,12 @@ class SettingsModel(Generic[M]):
         """Whether `read`, a field's value after encoding and parsing, matches the `given` value.
 
         It also matches if the model itself converts `given` to `read`: for example a text to a
-        path, or a dict to a nested model, also inside a list.
+        path, or a dict to a nested model, also inside a list. A text that the field reads as JSON
+        is stored as it is given, so it matches too.
         """
         if contents(read) == contents(given):
+            return True
+        if isinstance(given, str) and not isinstance(inputs[name], str):
             return True
         if type(read) is type(given) and not isinstance(given, list | tuple | set | dict):
             return False

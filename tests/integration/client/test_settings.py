@@ -230,6 +230,8 @@ def test_update_takes_values_that_the_model_converts(client, name):
             ("pools", [{"maxSize": 5}], [Pool(maxSize=5)]),
             ("pools", (Pool(maxSize=6),), [Pool(maxSize=6)]),
             ("pool", {"max_size": 7}, Pool(maxSize=7)),
+            ("pool", '{"maxSize": 8}', Pool(maxSize=8)),
+            ("pools", "[]\n", []),
             ("folder", "a/b/", Path("a/b")),
             ("ratio", "2", 2),
             ("token", "**********", pydantic.SecretStr("**********")),
