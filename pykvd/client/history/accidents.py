@@ -4,6 +4,8 @@ The history does not say who deleted a key, or with which call. So the choice go
 deleted:
 
 - What a queue's workers delete is never chosen.
+- The key in which `Client.settings` saves the last valid values is disregarded: programs write it
+  right after an accident, and delete it after the repair.
 - A recipe, such as a lock, or a lease's expiry removes one thing in a revision: a job of a queue,
   an empty key such as a barrier's, or the keys of one lease. Such a deletion is *everyday work*.
 - If a job, an empty key or a key that is named after its lease was the last below the prefix, an
@@ -24,6 +26,7 @@ from typing import TYPE_CHECKING, Final
 from pykvd.client.services.recipe_keys import (
     ends_work,
     is_bookkeeping,
+    is_fallback,
     is_held,
     may_be_held,
     one_for_each_job,
@@ -77,6 +80,10 @@ class Deletions:
     def __init__(self, count: int) -> None:
         self._count = count
         self._series = 0
+        self._fallbacks: set[bytes] = set()
+        """The keys with last valid settings that have had an event; `_count` leaves them out."""
+        self.disregarded: set[int] = set()
+        """The revisions that changed only keys with last valid settings."""
         self.newest = 0
         """The revision of the last change."""
         self.last: UndoCandidate | None = None
@@ -100,7 +107,11 @@ class Deletions:
 
     def take(self, events: list[Event]) -> None:
         """Note the events of one revision."""
-        self.newest = events[0].revision
+        revision = events[0].revision
+        if not (events := self._without_fallbacks(events)):
+            self.disregarded.add(revision)
+            return
+        self.newest = revision
         self.last = None
         for event in events:
             if event.created:
@@ -114,6 +125,17 @@ class Deletions:
         # version, the event has no `previous`, so fall back to its bare key.
         if pairs := [event.previous or event.kv for event in events if event.deleted]:
             self._deleted(pairs, [event.key for event in events if not event.deleted])
+
+    def _without_fallbacks(self, events: list[Event]) -> list[Event]:
+        others = []
+        for event in events:
+            if not is_fallback(event.key):
+                others.append(event)
+            elif event.key not in self._fallbacks:
+                self._fallbacks.add(event.key)
+                if not event.created:  # so the key is among those counted before the first revision
+                    self._count -= 1
+        return others
 
     def _follow_lease(self, event: Event) -> None:
         self.expired.pop(event.key, None)

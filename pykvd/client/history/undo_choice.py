@@ -96,7 +96,8 @@ class Choice:
             each.revision > own and each.emptied and len(each.missing) > 1
             for each in self._deletions.unrestored()
         )
-        return 0 if is_outdated or own < self._compacted else own
+        is_disregarded = own in self._deletions.disregarded
+        return 0 if is_outdated or is_disregarded or own < self._compacted else own
 
     def emptying(self) -> Plan[int]:
         """The revision that emptied the prefix; raises NothingToUndo or AmbiguousUndo."""

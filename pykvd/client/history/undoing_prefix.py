@@ -12,15 +12,13 @@ from pykvd.client.core.engine import prefix_of
 from pykvd.client.history import delays
 from pykvd.client.history.accidents import moments_before
 from pykvd.client.history.replaying import replay_of_prefix
-from pykvd.client.history.rescue_advice import (
-    keeping_history,
-)
+from pykvd.client.history.rescue_advice import keeping_history
 from pykvd.client.history.restores import check_not_skipped
 from pykvd.client.history.revert_advice import RevertAdvice
 from pykvd.client.history.undo_choice import Choice, ended_leases
 from pykvd.client.services import batches
 from pykvd.client.services.cancellation import was_refused
-from pykvd.client.services.recipe_keys import is_bookkeeping, is_held, may_be_held
+from pykvd.client.services.recipe_keys import is_bookkeeping, is_fallback, is_held, may_be_held
 from pykvd.client.values import Deletion, KeyChange, UndoResult
 from pykvd.common.gotext.quoting import quote
 
@@ -184,6 +182,11 @@ class PrefixUndo:
 
         def take(events: list[Event]) -> None:
             for event in events:
+                # Running programs save their last valid settings again after a deletion. That is
+                # no change by a user, so do not report it as a conflict.
+                if event.revision > work.revision and is_fallback(event.key):
+                    deleted.discard(event.key)
+                    continue
                 if event.key in deleted:
                     work.skipped.add(event.key)
                 elif event.deleted and event.revision == work.revision:

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 DELAYED: Final = b"delayed"
 """The value of a claim that only times the delay before the next attempt."""
+FALLBACK: Final = ".last-valid-"
+"""Precedes a hash in the key in which `Client.settings` saves the last valid values."""
 
 # Matches the end of a queue item's key: a priority, if any, and then the time and random digits, or
 # the time or counter of etcd's recipes. The lookahead only makes other keys fail sooner.
@@ -33,6 +35,7 @@ _HELPER: Final = re.compile(rb"(\x00[0-9a-f]{1,16}|/waiters/\d+)\Z")
 # Matches the value of a lock's or semaphore's key: empty in etcd's recipe; host, process id and a
 # token in ours.
 _HOLDER: Final = re.compile(rb"\A\Z|(\A| pid \d+ )[0-9a-f]{16}\Z")
+_FALLBACK: Final = re.compile(re.escape(FALLBACK.encode()) + rb"[0-9a-f]{16}\Z")
 # Matches a key under `NAME#/`. Each ends with the ID of a job or a worker, except the keys in
 # `name/`, which end with the name that a producer gave to a job.
 _QUEUE_KEY: Final = re.compile(
@@ -94,6 +97,11 @@ def without_queue_work(deleted: list[KeyValue], written: list[bytes]) -> list[Ke
 def is_bookkeeping(key: bytes) -> bool:
     """Whether a queue keeps a claim, a delay or a count of attempts in the key."""
     return CLAIMS in key or DELAYS in key
+
+
+def is_fallback(key: bytes) -> bool:
+    """Whether `Client.settings` saves the last valid values in the key."""
+    return _FALLBACK.search(key) is not None
 
 
 def is_held(pair: KeyValue | kv_pb2.KeyValue) -> bool:

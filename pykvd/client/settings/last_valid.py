@@ -16,6 +16,7 @@ from pykvd.client import errors
 from pykvd.client.history.replaying import Replay, compact_revision
 from pykvd.client.inputs.requests import range_request
 from pykvd.client.services import batches
+from pykvd.client.services.recipe_keys import FALLBACK
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -64,7 +65,7 @@ def fallback_of(pair: KeyValue | None) -> Fallback | None:
 
 def fallback_name(fields: Iterable[str]) -> str:
     """Return the fallback key of a model, without the prefix; no field can have that name."""
-    return f".last-valid-{digest(dict.fromkeys(fields, b''))}"
+    return f"{FALLBACK}{digest(dict.fromkeys(fields, b''))}"
 
 
 def digest(values: Mapping[str, bytes]) -> str:

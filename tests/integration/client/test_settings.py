@@ -158,6 +158,46 @@ def test_an_update_is_refused_if_its_field_would_read_it_as_text(client, name):
         assert settings.value == Web('["a"]', "5")
 
 
+@dataclass
+class Login:
+    user: str
+    port: int
+
+
+@pytest.mark.parametrize("accident", ["deleted twice", "deleted while invalid", "key by key"])
+def test_an_undo_of_the_prefix_disregards_the_key_with_the_last_valid_values(
+    client, name, accident
+):
+    def has_saved():
+        return client.count(f"{name}.last-valid", prefix=True)
+
+    stored = {f"{name}port": "1", f"{name}user": "me"}
+    client.put_many(stored)
+    with warnings.catch_warnings(record=True), client.settings(name, Login):
+        warnings.simplefilter("always")
+        if accident == "deleted while invalid":
+            client.put(f"{name}port", "x")
+            stored[f"{name}port"] = "x"
+            wait_until(has_saved, "the last valid values")
+            client.compact(client.range(name, prefix=True).revision)
+        if accident == "key by key":
+            del stored[f"{name}port"]
+            client.delete(f"{name}port")
+            wait_until(has_saved, "the last valid values")
+            client.delete(f"{name}user")
+        else:
+            client.delete(name, prefix=True)
+        wait_until(has_saved, "the last valid values")
+    if accident == "deleted twice":
+        client.delete(name, prefix=True)
+    with warnings.catch_warnings(record=True, action="always") as caught:
+        undone = client.undo(name, prefix=True)
+    restored = [each.before for each in undone.changes]
+    assert {each.key.decode(): each.value.decode() for each in restored} == stored
+    assert not undone.skipped
+    assert "last-valid" not in str([each.message for each in caught])
+
+
 def test_a_prefix_that_ends_within_a_name_is_refused_unless_it_is_bytes(client, name):
     with pytest.raises(ValueError, match=r"config/'.*pass the bytes b'"):
         client.settings(f"{name}config", Shop)
