@@ -3,7 +3,7 @@
 The history does not say who deleted a key, or with which call. So the choice goes by what was
 deleted:
 
-- What a queue's workers delete is never chosen.
+- What a queue's workers or a schedule's runs delete is never chosen.
 - The key in which `Client.settings` saves the last valid values is disregarded: programs write it
   right after an accident, and delete it after the repair.
 - A recipe, such as a lock, or a lease's expiry removes one thing in a revision: a job of a queue,
@@ -32,6 +32,7 @@ from pykvd.client.services.recipe_keys import (
     one_for_each_job,
     queue_of,
     queue_place,
+    without_ended_runs,
     without_queue_work,
 )
 
@@ -160,7 +161,8 @@ class Deletions:
             self._series += 1
 
     def _deleted(self, all_pairs: list[KeyValue], written: list[bytes]) -> None:
-        pairs = one_for_each_job(without_queue_work(all_pairs, written))
+        pairs = without_ended_runs(without_queue_work(all_pairs, written), written)
+        pairs = one_for_each_job(pairs)
         pairs = [pair for pair in pairs if not (is_held(pair) or is_bookkeeping(pair.key))]
         if not pairs:
             return

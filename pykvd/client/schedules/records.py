@@ -24,6 +24,7 @@ from pykvd.client import errors
 from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
 from pykvd.client.recipes.waiting import commit, pair_of
+from pykvd.client.services.recipe_keys import ATTEMPT, RECORD
 from pykvd.client.txn import Draft, get
 
 if TYPE_CHECKING:
@@ -37,8 +38,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 FORMAT: Final = 1
-RECORD: Final = b"/last-run"
-ATTEMPT: Final = b"/last-attempt"
 READS: Final = 3
 """The number of operations that `Keys.reads` returns."""
 NO_REPORT: Final = "the run has not reported its end: it was interrupted, or lost its lock"

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Final
 from pykvd.client import errors
 from pykvd.client.recipes.discovery import Found, find_keys
 from pykvd.client.recipes.waiting import commit
-from pykvd.client.schedules.records import ATTEMPT, READS, RECORD, Keys
+from pykvd.client.schedules.records import READS, Keys
 from pykvd.client.services import batches
+from pykvd.client.services.recipe_keys import ATTEMPT, RECORD
 from pykvd.client.txn import Draft
 
 if TYPE_CHECKING:

@@ -21,6 +21,10 @@ if TYPE_CHECKING:
 
 DELAYED: Final = b"delayed"
 """The value of a claim that only times the delay before the next attempt."""
+RECORD: Final = b"/last-run"
+"""The end of the key in which a schedule records its last successful run."""
+ATTEMPT: Final = b"/last-attempt"
+"""The end of the key in which a schedule describes a run until it succeeds."""
 FALLBACK: Final = ".last-valid-"
 """Precedes a hash in the key in which `Client.settings` saves the last valid values."""
 
@@ -92,6 +96,12 @@ def without_queue_work(deleted: list[KeyValue], written: list[bytes]) -> list[Ke
             working.add(queue)
     prefixes = tuple(queue + end for queue in working for end in (FOLDER, b"/"))
     return [pair for pair in deleted if not pair.key.startswith(prefixes)] if working else deleted
+
+
+def without_ended_runs(deleted: list[KeyValue], written: list[bytes]) -> list[KeyValue]:
+    """Of the keys that one revision has deleted, leave out those of successful scheduled runs."""
+    ended = {key.removesuffix(RECORD) + ATTEMPT for key in written if key.endswith(RECORD)}
+    return [pair for pair in deleted if pair.key not in ended] if ended else deleted
 
 
 def is_bookkeeping(key: bytes) -> bool:

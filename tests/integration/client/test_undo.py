@@ -524,6 +524,19 @@ def test_undo_of_the_clients_own_deletion_also_reports_a_later_deletion_by_anoth
     assert (done.revision, done.other_deletions[0].revision) == (last, own)
 
 
+@pytest.mark.filterwarnings("error")
+def test_the_end_of_a_scheduled_run_is_no_deletion_to_undo(server, name):
+    stop = threading.Event()
+    with Client(server.endpoint) as client:
+        db = client.namespace(name)
+        db.put_many(DATA)
+        db.schedule("report", timedelta(days=1), lambda *_: stop.set(), stop=stop)
+        before = values(db)
+        db.delete("", prefix=True)
+        assert not db.undo("", prefix=True).other_deletions
+        assert values(db) == before
+
+
 def test_undo_at_a_given_revision_restores_a_deleted_service_registration_but_no_lock_keys(
     app, rescuer
 ):
