@@ -133,7 +133,7 @@ def test_simulation_catches_a_planted_bug_where_a_put_during_a_run_is_lost(monke
 
 
 def test_simulation_catches_a_planted_bug_where_a_hidden_old_item_is_adopted(monkeypatch):
-    monkeypatch.setattr(adoption, "_state", lambda *_: "waiting")
+    monkeypatch.setattr(adoption.scanning, "state_of", lambda *_: "waiting")
     finds("gets b'delayed'", recipe="neighbours")
 
 
