@@ -155,8 +155,7 @@ class Taker:
                 raise
             self._plain_max //= 2
             return (yield from self.by_txn(order))
-        if not (done := txn_result(request, response)):
-            raise errors.DataLoss("the server has refused a write without a condition")
+        done = txn_result(request, response)
         del finished[:most]
         self._hints.write_seconds = self._queue.engine.clock() - began
         return (yield from self._taken(worker, choices, done))
