@@ -100,8 +100,8 @@ class Search:
         except errors.PermissionDenied:
             if not old_reads:
                 raise
-            self._old.note_denial()
             seen = yield from upkeep.outline(queue, deadline)
+            self._old.note_denial()  # only now is it known that `NAME/` was denied, not `NAME#/`
         self._revision = seen.jobs.revision
         self._is_empty = not (seen.jobs.count or any(seen.others))
         moved = yield from upkeep.free_due(queue, seen, deadline)

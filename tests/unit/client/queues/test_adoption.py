@@ -216,3 +216,25 @@ def test_nothing_is_adopted_without_permission_and_no_denial_is_logged(permissio
             assert await app.queue("q").failed() == []
 
     assert "denied" not in caplog.text
+
+
+def test_old_items_come_first_as_soon_as_the_missing_grant_on_the_new_keys_is_given():
+    @running(world := at_level(7))
+    async def _(client):
+        await client.put(item_key(b"q"), "old")
+        await client.queue("q").put("new")
+        for name in ("root", "app"):
+            await client.auth.add_role(name)
+            await client.auth.add_user(name, "secret")
+            await client.auth.grant_role(name, name)
+        for prefix in ("q/", "__claims/q/"):
+            await client.auth.grant_permission("app", "readwrite", prefix, prefix=True)
+        await client.auth.enable()
+        async with (
+            world.client(2, user="app", password="secret") as app,
+            world.client(3, user="root", password="secret") as root,
+        ):
+            with pytest.raises(errors.PermissionDenied, match="q#/"):
+                await app.queue("q").get()
+            await root.auth.grant_permission("app", "readwrite", "q#/", prefix=True)
+            assert await drain(app.queue("q")) == [b"old", b"new"]
