@@ -73,11 +73,15 @@ def _restore(queue: Queue, job: Taken) -> Plan[None]:
     """Put an undelivered job back in its place, unless a newer job was put with the same name."""
     keys = queue.keys
     marker = job.marker
-    draft = Draft().then(put(keys.job + marker.job_id, job.payload))
-    draft.then(put(keys.ready + marker.job_id, marker.record.encode()))
+    puts = Draft().then(put(keys.job + marker.job_id, job.payload))
+    puts.then(put(keys.ready + marker.job_id, marker.record.encode()))
+    # Nest the puts, as `taking` does. etcd has no spare room above its quota, but it counts only a
+    # Txn's outer puts, so a full etcd still takes back the job that it has just deleted.
     if name := marker.record.name:
-        draft.then(put(keys.name + name, marker.job_id))
-        draft = Draft().when(value(keys.name + name) != marker.job_id).otherwise(nested(draft))
+        puts.then(put(keys.name + name, marker.job_id))
+        draft = Draft().when(value(keys.name + name) != marker.job_id).otherwise(nested(puts))
+    else:
+        draft = Draft().then(nested(puts))
     try:
         yield from queue.commit_move(draft, is_repeatable=False)
     except (errors.EtcdError, ValueError) as error:

@@ -1,5 +1,6 @@
 """Queues with failing items on real servers: with auth, in a namespace, beside earlier releases."""
 
+import asyncio
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -15,7 +16,7 @@ from pykvd.client.errors import InvalidArgument
 from pykvd.common.etcd.queue_keys import FREE_ITEMS
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.writes_pb2 import WriteRequest
-from tests.harness import Client, WatchStream, running
+from tests.harness import Client, WatchStream, running, wait_until
 from tests.harness.methods import HASH
 from tests.harness.old_queues import item_key
 from tests.harness.releases import released
@@ -174,6 +175,26 @@ def test_queue_put_many_splits_its_batches_to_fit_the_servers_max_txn_ops(kind):
         keys = queue.put_many(["a"] * 100) + queue.put_many(["b"] * 100, delay=600)
         assert [each.key for each in client.range("q#/job/", prefix=True)] == keys
         assert queue.counts() == (100, 0, 100, 0)
+
+
+@pytest.mark.parametrize("job_name", [None, "doc"])
+def test_a_cancelled_get_puts_its_job_back_although_the_store_is_full(kind, job_name):
+    async def cancel_after_the_take():
+        async with pykvd.AsyncClient(server.endpoint) as other:
+            getting = asyncio.ensure_future(other.queue("q").get())
+            # The blocking read holds up the loop, so `get` cannot return before it is cancelled.
+            while db.get(key) and not getting.done():  # noqa: ASYNC110
+                await asyncio.sleep(0)
+            getting.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await getting
+            await asyncio.to_thread(wait_until, lambda: db.get(key), "the job's return")
+
+    with running(kind) as server, pykvd.Client(server.endpoint) as db:
+        key = db.queue("q").put("job", name=job_name)
+        db.maintenance.arm(db.cluster.members()[0].id)
+        asyncio.run(cancel_after_the_take())
+        assert db.queue("q").get(blocking=False) == b"job"
 
 
 def test_the_repr_of_queues_and_barriers_shows_their_names():
