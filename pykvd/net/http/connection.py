@@ -275,6 +275,9 @@ class HttpConnection(asyncio.Protocol):
         if self._exchange.head.version == "1.0":
             # HTTP/1.0 has no chunked encoding, so only closing the connection can end the body.
             self._keep_alive = False
+        if self._half_closed:
+            # The client may have left, and a watch without events would never notice.
+            self._set_deadline(self._limits.half_closed_timeout)
         self._transport.write(render_head(status, headers) + self._common_headers() + b"\r\n")
 
     def send(self, data: bytes) -> None:

@@ -196,6 +196,19 @@ async def test_a_half_closed_clients_pending_request_is_cancelled_after_a_timeou
             await eventually(lambda: held.gone == 1)
 
 
+async def test_a_stream_whose_request_is_served_after_the_client_has_left_ends() -> None:
+    held = Held()
+    async with serving({"/held": held}, replace(PATIENT, half_closed_timeout=1)) as (address, http):
+        with Connection(address) as client:
+            client.send(GET.replace(b"/echo", b"/held") * 2)
+            client.finish_sending()
+            await eventually(lambda: any(each._half_closed for each in http._connections))
+            held.exchanges[0].respond(Response(200, (), b"first"))
+            await eventually(lambda: len(held.exchanges) == 2)
+            held.exchanges[1].begin(200, ())
+            await eventually(lambda: held.gone == 1)
+
+
 async def test_a_client_disconnect_during_a_streamed_response_notifies_the_handler() -> None:
     held = Held()
     async with serving({"/held": held}, PATIENT) as (address, http):
