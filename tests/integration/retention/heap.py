@@ -11,12 +11,14 @@ from types import FrameType, ModuleType
 
 from google.protobuf.message import Message
 
+from pykvd.net.http import HttpLimits
 from tests.integration.retention.census import describe_cycle, garbage, names
 
 #: A request's mark, and a stored value's: as it is and in base64. The pattern is no match itself.
 _MARKS = r"KEP[T]<[^>]*>|STORE[D]STORED|U1RPUkV[E]U1RPUkVE"
 _IN_TEXT, _IN_BYTES = re.compile(_MARKS), re.compile(_MARKS.encode())
-PATIENCE_S = 3.0
+#: A request whose client leaves during its login is kept until `half_closed_timeout`.
+PATIENCE_S = HttpLimits().half_closed_timeout + 3.0
 
 
 def mark(label):
