@@ -167,7 +167,7 @@ def _run_and_explain(line: Line, session: Session) -> int:
 
 
 def _limit_url(line: Line, session: Session) -> None:
-    """Restrict the use of --url and PYKVD_URL for commands that cannot follow them.
+    """Make a command ignore PYKVD_URL, or refuse a URL's namespace, if it cannot honour them.
 
     The commands in `_WITH_OWN_STORE` ignore PYKVD_URL. Those in `_WITH_WHOLE_KEYS` refuse a URL
     that has a namespace, a prefix for all keys.

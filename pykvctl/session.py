@@ -71,7 +71,7 @@ class Session:
         self.dash: int | None = None
         """How many arguments came before `--`; None without one."""
         self.follows_url_variable = True
-        """False if the command names its servers in an argument of its own."""
+        """Whether PYKVD_URL applies; it does not to commands that name their own servers."""
         self._clients: list[Client] = []
         self._attachments = ExitStack()
         self.attachment: Attachment | None = None
@@ -87,8 +87,8 @@ class Session:
     def timeout_s(self) -> float:
         """The request timeout in seconds from --command-timeout, or else from --url or PYKVD_URL.
 
-        ETCDCTL_COMMAND_TIMEOUT is ignored here, because etcdctl fixes this timeout before it reads
-        the environment.
+        ETCDCTL_COMMAND_TIMEOUT is ignored here, as in etcdctl, which sets this timeout before it
+        reads the environment.
         """
         return self._with_url(from_flags(self.given), self.given).command_timeout / SECOND
 
@@ -96,8 +96,8 @@ class Session:
     def cluster_flags(self) -> tuple[str, ...]:
         """The flags that name the user's store and namespace, to repeat in suggested commands.
 
-        Without them, a suggested command might reach another cluster, in which a revision that it
-        names means something else.
+        Without them, a suggested command such as `revert` might reach another cluster, and apply
+        this cluster's revision number to that one's data.
         """
         if self._target and "url" in self.given:
             return (f"--url {shlex.quote(self._target.shown)}",)

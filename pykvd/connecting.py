@@ -1,6 +1,7 @@
 """`pykvd.connect`: a client of a directory or of a cluster, chosen by one URL."""
 
-# A program loads only the client that its URL needs, and pykvd-client lacks `pykvd.daemon`.
+# Imports are inside the functions, so that a program loads only the client that its URL needs.
+# Also, the distribution pykvd-client lacks `pykvd.daemon`.
 # ruff: noqa: PLC0415
 
 from __future__ import annotations

@@ -200,7 +200,7 @@ def _anonymous(session: Session) -> Client:
 
 
 def _logged_in(session: Session) -> Client:
-    """Return the client of the destination; Ctrl-C interrupts the prompt for its password."""
+    """Return the destination cluster's client, letting Ctrl-C end a prompt for the password."""
     with interruptible():
         return session.client
 

@@ -47,8 +47,8 @@ _namespace = flag(
     usage="list [options] [prefix]",
     short_help="Lists the queues with their counts and workers",
     help="One line per queue: its name, its waiting, claimed, delayed and failed jobs, how long\n"
-    "its oldest ready job has waited, and its workers. The command reads the names of all\n"
-    "other keys under the prefix too.",
+    "its oldest ready job has waited, and its workers. To find the queues, the command scans\n"
+    "all keys under the prefix.",
 )
 @_namespace
 def list_(session: Session, args: list[str], namespace: str) -> None:
@@ -77,9 +77,9 @@ def list_(session: Session, args: list[str], namespace: str) -> None:
     "show",
     usage="show [options] <name>",
     short_help="Shows a queue's workers, their jobs, and the first waiting and delayed jobs",
-    help="A worker's line has its host, process ID and slots. A job's line has its key, its name,\n"
-    "the attempts that it has used, and its value; a delayed job's also has the rest of its\n"
-    "delay. On a terminal long values are truncated.",
+    help="A worker's line has its host, process ID and job slots. A job's line has its key, its\n"
+    "name if it was put with one, its used attempts, and its value; a delayed job's also has\n"
+    "the time left. On a terminal long values are truncated.",
 )
 @_namespace
 @flag("--limit", type=INT, default=10, help="Maximum number of waiting jobs, and of delayed ones")
@@ -156,7 +156,7 @@ def _details_json(named: NamedQueue, details: Details) -> dict[str, object]:
     "status",
     usage="status [options] <name>",
     short_help="Counts the waiting, claimed, delayed and failed jobs of a queue",
-    help="The name is that of queue() or priority_queue().",
+    help="The name is the one that the program passes to queue() or priority_queue().",
 )
 @_namespace
 def status(session: Session, args: list[str], namespace: str) -> None:
@@ -207,7 +207,7 @@ def put(
     usage="cancel [options] <name> <key>",
     short_help="Removes a job from a queue",
     help='Takes a key from "queue put" or "queue show", and removes the job in any state. A\n'
-    "worker that has the job goes on with it.",
+    "worker that is running the job is not stopped.",
 )
 @_namespace
 def cancel(session: Session, args: list[str], namespace: str) -> None:
@@ -285,8 +285,8 @@ def _letter_json(named: NamedQueue, letter: DeadLetter) -> dict[str, object]:
     usage="retry [options] <name> (<key> | --all)",
     short_help="Requeues dead letters",
     help='Takes a key from "queue failed". The job keeps its name and priority, resets its\n'
-    "attempts, and gets a new key at the back of the queue. A dead letter whose name has a\n"
-    "newer job stays. --all skips jobs that fail while it runs; rerun it if it is interrupted.",
+    "attempts, and gets a new key at the back of the queue. A dead letter stays if a newer job\n"
+    "has its name. --all skips jobs that fail while it runs; rerun it if it is interrupted.",
 )
 @_namespace
 @flag("--all", type=BOOL, default=False, help="Requeue all dead letters")
@@ -353,7 +353,10 @@ def _open(session: Session, args: list[str], namespace: str) -> NamedQueue:
 
 
 def _own_namespace(session: Session, given: str) -> bytes:
-    """Return the prefix that --namespace adds to keys; empty if the URL has a namespace already."""
+    """Return the prefix that these commands must add to keys because of --namespace.
+
+    It is empty if the URL has a namespace, because the session's client already adds that one.
+    """
     namespace = os.fsencode(given)
     if namespace and session.namespace and namespace != session.namespace:
         raise BadArgumentsError("--namespace differs from the namespace of the URL")

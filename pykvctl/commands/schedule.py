@@ -33,7 +33,7 @@ schedule = Group("schedule", short_help="Shows the schedules of the Python clien
     "overdue if no process has taken it up.",
 )
 def status(session: Session, args: list[str]) -> None:
-    """Print one schedule, with a line for each fact."""
+    """Print one schedule, with a line for each field, such as its last run and its next."""
     if len(args) != 1 or not args[0]:
         raise BadArgumentsError("schedule status needs the name of one schedule")
     found = _run(session, schedule_status(_engine(session), os.fsencode(args[0])))

@@ -89,7 +89,7 @@ class Client:
         return FlagTransport(parse_endpoint(text), self.flags, self._router, self.out_of_space)
 
     def enter_namespace(self, prefix: bytes) -> None:
-        """Add `prefix` to the keys of later `unary` calls, watches and plans, but of no other call.
+        """From now on, prepend `prefix` to the keys of `unary` calls, watches and plans only.
 
         A plan is an operation of the client library, written as a generator
         (`client/core/steps.py`).

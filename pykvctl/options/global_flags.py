@@ -99,7 +99,7 @@ GLOBAL_OPTIONS: list[Option] = [
     _flag("-w --write-out", STRING, "simple", f"set the output format ({', '.join(FORMATS)})"),
 ]
 
-#: The flags that have an ETCDCTL_* variable. The variable of --url is PYKVD_URL instead.
+#: The flags that an environment variable ETCDCTL_* can set. For --url, PYKVD_URL does that.
 OPTIONS_WITH_VARIABLES = [option for option in GLOBAL_OPTIONS if option.name != "url"]
 
 

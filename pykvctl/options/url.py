@@ -26,7 +26,7 @@ def target_of(source: str, url: str) -> Target:
 
 
 def with_target(flags: GlobalFlags, target: Target, kept: Collection[str]) -> GlobalFlags:
-    """Return `flags` with the values from a URL; the flags named in `kept` keep their own."""
+    """Return `flags` overridden by the parsed URL `target`, except for the flags in `kept`."""
     arguments = target.arguments
     tls = arguments.get("tls")
     hosts = [f"{'https' if tls else 'http'}://{host}" for host in arguments.get("endpoints", ())]

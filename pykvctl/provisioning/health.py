@@ -134,7 +134,8 @@ class Members:
     def skipped_from(self, host: str, revision: int) -> int | None:
         """If a restored cluster has jumped to `revision`, return its revision before the jump.
 
-        Such a jump leaves a key in the history, whose value is that earlier revision (`gaps.py`).
+        At its first start, a restored cluster jumps to a far higher revision. It then puts and
+        deletes a marker key, whose value is the revision before the jump (`store/mvcc/gaps.py`).
         """
         request = rpc.RangeRequest(key=marker_key(revision), revision=revision - 1)
         with self._client(host) as client:

@@ -310,9 +310,9 @@ def _raise_revision(rollout: Rollout, backup: Backup, host: str, label: str, ser
         _prepare(rollout, backup._replace(words=words), host, label, old)
         return _revision(rollout, host, label)
 
-    # --bump-revision is added to the backup's revision, which is unknown here and may be close to
-    # `old`, so a bump of `old` could double the revision. Instead restore with a known bump first.
-    # If the result is too low, it shows how much is missing.
+    # The restored revision must exceed `old`, the old cluster's. But --bump-revision is added to
+    # the backup's revision, which is unknown here, so a bump of `old` could double the revision. So
+    # restore with the usual bump first. If that is too low, restore again and add the shortfall.
     new = prepare(BUMP_REVISION)
     return new if needed <= new else prepare(old - new + 2 * BUMP_REVISION)
 

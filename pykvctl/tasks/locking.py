@@ -1,7 +1,7 @@
 """Holds a lock or the leadership of an election, using the implementations in `pykvd.client`.
 
-Both work alike: holding a lock is leading an election, with a description of this process as the
-leader's value. Calls have no deadline, so they wait until a server is reachable.
+A lock works like an election in which the leader's value is a description of this process. Calls
+have no deadline, so they wait until a server is reachable.
 """
 
 import threading

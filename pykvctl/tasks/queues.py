@@ -50,7 +50,7 @@ class NamedQueue:
         self.queue = Queue(_engine(session, namespace), name)
 
     def run(self, plan: Plan[T]) -> T:
-        """Run a plan of the queue."""
+        """Run an operation on the queue; add a hint if it is too large, or access is denied."""
         try:
             return self._session.client.run_logged(plan, TXN.path)
         # The client library raises ValueError for a request that is too large to be sent.
@@ -71,7 +71,7 @@ class NamedQueue:
         return self.run(inspection.summarize(self.queue))
 
     def dead_letters(self) -> Iterator[DeadLetter]:
-        """The jobs that have failed until now; their keys lack the namespace."""
+        """Yield the jobs whose last attempt has failed so far; their keys lack the namespace."""
         pages = dead_letters.Pages(self.queue)
         while pages.has_more:
             yield from self.run(pages.next_page())

@@ -86,9 +86,10 @@ def interruptible() -> Iterator[None]:
 def _rearming() -> Iterator[None]:
     """Keep Ctrl-C working after Python has discarded a KeyboardInterrupt.
 
-    The handler `_interrupt` raises that exception once, and has later signals ignored. If the
-    exception is raised inside a finalizer such as `__del__`, Python discards it and the command
-    goes on. So install the handler again then.
+    The handler `_interrupt` raises that exception once, and then makes the process ignore further
+    Ctrl-C and SIGTERM. If the exception is raised inside a finalizer such as `__del__`, Python
+    discards it and the command goes on. In that case install `_interrupt` again, or the user could
+    no longer stop the command.
     """
     report = sys.unraisablehook
 

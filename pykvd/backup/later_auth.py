@@ -174,8 +174,8 @@ def _other_auth(found: Sequence[_Differences], reported: _Differences) -> str:
     """Describe how auth differs in stores that earlier restores have made from the same archive.
 
     `found` has the differences for each such store; those in `reported` are left out. Such a store
-    may stem from an older backup than this restore, so a difference may be an old setting rather
-    than a later change.
+    may have been restored to an earlier moment than the one being restored now, so a difference may
+    be an old setting rather than a later change.
     """
     new = {kind: set().union(*(each[kind] for each in found)) - reported[kind] for kind in reported}
     details = []

@@ -265,7 +265,8 @@ def _check_not_started(catalog: Catalog, target: Target, store: Environment, rev
         if bump % BUMP_REVISION:
             # A restore raises the revision by a multiple of BUMP_REVISION. `bump` is no such
             # multiple, so the timeline's cluster has skipped further revisions at its first start.
-            # Its id is derived from the restore's amount alone, so compute that amount again.
+            # The cluster id depends only on the revisions that the restore itself skipped, so
+            # compute that number again.
             earlier = (each.newest.last for each in catalog.timelines if each.newest.last < first)
             bump = amount_beyond(max(earlier, default=0), revision)
         cluster_id = restored_cluster_id(bootstrap, store, revision + bump)

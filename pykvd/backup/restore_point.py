@@ -42,10 +42,10 @@ class Restored:
     """The result of a restore.
 
     `revision` and `time_ns` are those of the newest restored change. `time_ns` is 0 if there is no
-    change or a server's clock was wrong; `label_ns` is the time to show even then. The new cluster
-    starts at revision `bumped_to` or higher; with `exact`, at `revision`. `warnings` name unusable
-    backup files, data that may differ from the requested moment, and revisions that the new cluster
-    will give out a second time.
+    change or a server's clock was wrong; `label_ns` is a time to display, even in those cases. The
+    new cluster starts at revision `bumped_to` or higher; with `exact`, at `revision`. `warnings`
+    name unusable backup files, data that may differ from the requested moment, and revisions that
+    the new cluster will give out a second time.
     """
 
     revision: int

@@ -13,8 +13,8 @@ It works with pykvd and with etcd. Both clients have the same methods; those of 
 awaited. Failures are the exceptions of `pykvd.client.errors`. `docs/client.md` is the guide.
 
 Inside, `inputs` checks arguments. `services` and `core` decide what to send, without any I/O, and
-`sync` and `aio` send it. `history` adds history, revert and undo to `services`, `settings` live
-settings, and `schedules` periodic runs. `runtime` has the threads and the handling of forks.
+`sync` and `aio` send it. `history` reads and undoes past changes, `settings` has the live settings,
+and `schedules` runs functions periodically. `runtime` has the threads and the handling of forks.
 `transport` is the interface of transports, and `wire` implements it on sockets.
 """
 

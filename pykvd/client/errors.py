@@ -159,7 +159,7 @@ class SemaphoreMismatch(FailedPrecondition):
 
 
 class NameConflict(FailedPrecondition):
-    """A double barrier or a schedule has found another program's data under its name."""
+    """A key that a double barrier or a schedule needs already holds another program's data."""
 
     text = HOLDER_IN_QUEUE
 
@@ -214,7 +214,7 @@ class QueueEmpty(TimeoutError):
 
 
 class JobFailed(Exception):
-    """The job whose `result` was asked for has become a dead letter. This is no EtcdError."""
+    """Raised by a queue's `result` if the job has failed for good. This is no EtcdError."""
 
     def __init__(self, message: str, dead_letter: DeadLetter | None = None) -> None:
         super().__init__(message)
@@ -223,11 +223,11 @@ class JobFailed(Exception):
 
 
 class JobNotFound(LookupError):
-    """A key has neither a job nor a `result`. This is no EtcdError."""
+    """Raised by a queue's `result` if there is neither job nor result. This is no EtcdError."""
 
 
 class Retry(Exception):
-    """A handler raises this to fail its attempt, and have the next one `after` so many seconds.
+    """A job's handler raises this to fail the attempt, and have the job retried `after` seconds.
 
     Without `after`, the `retry_delay` applies. After the last attempt the job is a dead letter.
     """

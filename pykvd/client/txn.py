@@ -219,7 +219,7 @@ class ItemPut(NamedTuple):
     key: bytes
     """The key that the item gets."""
     operation: Operation
-    """The operation; its response is a TxnResult."""
+    """A nested transaction that puts the item, so its response is a TxnResult."""
     namespace: bytes = b""
     """The namespace prefix of the queue's client, which alone may commit the operation."""
 

@@ -47,9 +47,9 @@ class KeyValue(NamedTuple):
 
 
 class DeadLetter(KeyValue):
-    """A job that has used up its attempts; `value` is its payload.
+    """A job that has failed for good; `value` is its payload.
 
-    `work` records why and where it has failed, and `claim` does so only for `GiveUp`.
+    `work` records the error and the worker's host; `claim` does so only after `GiveUp`.
     """
 
     name: bytes | None = None
@@ -328,7 +328,7 @@ class UndoResult(_UndoTuple):
     earlier: KeyValue | None = None
     """If only the expiry of a key was undone: the key before its value last changed, if known."""
     freed_early: Sequence[bytes] = ()
-    """Delayed jobs of 0.15.0 or earlier that have come back without their delay."""
+    """Restored jobs that have lost their delay; only jobs put by 0.15.0 or earlier do."""
     other_deletions: Sequence[Deletion] = ()
     """Further deletions that the search under a prefix met, whose keys are still missing."""
 
@@ -362,7 +362,7 @@ class RevertResult:
     expiring: list[bytes]
     """Those of the leased keys that were permanent at `revision`."""
     freed_early: list[bytes]
-    """Delayed jobs of 0.15.0 or earlier that have come back without their delay."""
+    """Restored jobs that have lost their delay; only jobs put by 0.15.0 or earlier do."""
 
 
 class LeaseInfo(NamedTuple):

@@ -1,8 +1,8 @@
 """What a forked child does with the descriptors that it inherits.
 
-A child must not hold a server's lock, ports and connections, or no new server could start. So in
-the child their descriptors are pointed at /dev/null. A *kept* socket is one that was registered
-with `keep_in_forks`: the child never closes its descriptor number.
+A child must not keep a server's lock file, ports and connections open, or after that server's end
+no new one could start. So in the child their descriptors are pointed at /dev/null. A *kept* socket
+is one that was registered with `keep_in_forks`: the child never closes its descriptor number.
 
 A program that becomes a daemon closes all descriptors, with or without a fork, and files that it
 opens later reuse the numbers. So a number is closed here only if it still refers to the same file.
@@ -63,7 +63,7 @@ def keep_in_forks(sock: "socket") -> None:
 
 
 def close_kept(sock: "socket") -> None:
-    """Close a socket of `keep_in_forks`, unless its number now belongs to another file."""
+    """Close a kept socket, unless its descriptor number now belongs to another file."""
     _forget_if_replaced(sock)
     sock.close()
 

@@ -61,6 +61,10 @@ class NewerFormatError(Exception):
 
 
 def marker_key(restored: int) -> bytes:
-    """Return the key that a restore puts, and deletes at the revision `restored`."""
+    """Return the marker key of a restore that has raised the store's revision to `restored`.
+
+    The restore puts that key and deletes it again, so the history shows where revisions were
+    skipped.
+    """
     # The revision in the key makes each marker unique, and sorts the markers by age.
     return RESTORE_MARKER + str(restored).zfill(REVISION_DIGITS).encode()

@@ -114,7 +114,8 @@ def _parse_set(text: str) -> tuple[str, ...]:
     return tuple(sorted(set(_parse_list(text))))
 
 
-#: The origin of a page that is not on the web, such as `app://.` in a desktop application.
+#: Matches a CORS origin whose scheme is not http or https, such as a desktop application's
+#: `app://.`.
 _OTHER_ORIGIN = re.compile(r"(?!https?:)[a-z][a-z0-9+.-]*://[^/\s]*", re.IGNORECASE)
 
 

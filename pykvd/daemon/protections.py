@@ -54,11 +54,11 @@ def omitted_protections(last: Settings, new: Settings, named: AbstractSet[str]) 
 
 
 def dropped_settings(last: Settings, new: Settings, named: AbstractSet[str]) -> list[str]:
-    """Return the `last` settings that end only because the `new` ones omit them.
+    """Name the options of the `last` start that are lost only because `new` omits them.
 
-    The result leaves out what the user has ended on purpose: the options in `named`, which the
-    Config sets explicitly, and protections such as `backup_to`, which never end by omission. If a
-    protection is turned off, its options, such as `backup_every`, are left out too.
+    The result leaves out what the user has turned off on purpose: the options in `named`, which the
+    Config sets explicitly, and protections such as `backup_to`, which omitting never turns off. If
+    a protection is turned off, its options, such as `backup_every`, are left out too.
     """
     ended = (name for name in _COMPANIONS if name in named and name not in new)
     intended = {*PROTECTIONS, *named, *(each for name in ended for each in _COMPANIONS[name])}

@@ -43,10 +43,11 @@ class _Record(NamedTuple):
     release: str
     #: The directory's path at that start.
     directory: str
-    #: The settings of that start, with paths inside the directory adjusted to its present location.
+    #: The settings of the daemon's last start. Paths inside the directory are adjusted to the
+    #: directory's present location.
     settings: Settings
     #: The names of the settings that no longer apply, such as paths and ports, because the
-    #: directory was copied or moved since that start.
+    #: directory was copied or moved since the daemon's last start.
     left_behind: tuple[str, ...] = ()
     #: What `_inode` gave at that start; empty if the release did not record it.
     inode: tuple[int, ...] = ()

@@ -191,8 +191,8 @@ def usual_bump(target: Target, revision: int, archived: int = 0) -> int:
 
     The raised revision lies above `archived`, the highest revision in the backup archive. If the
     restore replaces the store of a single-member cluster, it also lies above that store's revision.
-    With several members the old stores are ignored: they may differ, and all members must get the
-    same amount.
+    With several members the replaced stores are ignored: their revisions may differ, and all
+    members must raise the revision by the same amount.
     """
     from pykvd.offline.last_revision import last_revision  # noqa: PLC0415 - slow to import
 

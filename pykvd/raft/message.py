@@ -70,7 +70,7 @@ class MessageKind(IntEnum):
 CAMPAIGN_TRANSFER = b"transfer"
 """The `context` of a VOTE that must not be ignored in favour of the leader that asked for it."""
 CAMPAIGN_POLL = b"poll"
-"""The `context` of a PRE_VOTE that does not wait for the election timeout (`fast_election.py`)."""
+"""The `context` of a PRE_VOTE sent before the election timeout has passed (`fast_election.py`)."""
 
 
 # `Message` is not a frozen dataclass, which would make it several times as expensive to create.

@@ -232,8 +232,9 @@ class Lifecycle:
         if self._config.remove_dead_after or self._config.leave_on_stop:
             return False
         if (self.member.directory.member / layout.WAS_REMOVED).exists():
-            # This file shows that an earlier run has seen the removal, and has barred the member
-            # then if necessary. Do not bar it again: the operator may have lifted the bar since.
+            # This file shows that an earlier run has seen the removal, and if necessary has barred
+            # the member from rejoining, by creating the file `left`. Do not bar it again: the
+            # operator may have deleted `left` since, to let the member rejoin.
             return False
         return not (self.member.guard and await self.member.guard.poller.was_displaced())
 

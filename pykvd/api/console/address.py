@@ -10,7 +10,7 @@ QUEUES: Final = "/ui/queues/"
 
 
 def missing_flags(config: Config) -> list[str]:
-    """The flags that a server lacks for serving the console."""
+    """Return the flags that must still be turned on for this server to serve the console."""
     urls = config.listen_client_http_urls or config.listen_client_urls
     local = any(is_loopback(url.host) for url in urls if not url.is_unix)
     needed = {
@@ -21,7 +21,7 @@ def missing_flags(config: Config) -> list[str]:
 
 
 def console_url(config: Config) -> str:
-    """The URL of this member's console, for links from other members'; empty if there is none."""
+    """The URL by which other members' consoles link to this member's; empty if there is none."""
     for url in config.listen_client_http_urls or config.advertise_client_urls:
         is_address = not url.is_unix and url.host not in {"0.0.0.0", "::"}  # noqa: S104
         if is_address and not missing_flags(config) and (config.enable_ui or is_loopback(url.host)):

@@ -68,8 +68,9 @@ class _CallerTransport:
     """
 
     carries_any_method = True
-    #: The name in a client certificate never logs a user in here, as in the JSON gateway: a browser
-    #: sends its certificate also with the requests of a foreign web page.
+    #: Always empty, so that a client certificate logs no user in, just as in the JSON gateway. A
+    #: browser also sends its certificate with another site's requests, and that site could then act
+    #: as the user.
     common_name = ""
     deadline = None
 
@@ -100,7 +101,7 @@ class _CallerTransport:
         return answer
 
     async def stream(self, path: str, deadline: float, metadata: Metadata) -> AsyncStream:
-        """Refuse the stream."""
+        """Raise CallError UNIMPLEMENTED: this transport makes only unary calls."""
         del deadline, metadata
         raise CallError(Code.UNIMPLEMENTED, f"the console cannot call {path}", sent=False)
 

@@ -49,7 +49,7 @@ _HEADERS: Final = (("Content-Type", JSON), ("Cache-Control", "no-store"))
 
 
 async def answer(handlers: Handlers, exchange: Exchange) -> Response:
-    """Serve a request below `QUEUES` with its caller's permissions."""
+    """Serve a request below `/ui/queues/`, with the permissions of the user who sent it."""
     method = _METHODS.get(exchange.head.path.removeprefix(QUEUES))
     if method is None:
         return not_found()

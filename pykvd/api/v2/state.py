@@ -69,7 +69,7 @@ class State:
 
     @property
     def stored_index(self) -> int:
-        """The v2 index that follows from the stored data alone, so that all members agree on it.
+        """The v2 API's change counter (index), computed from stored data so that members agree.
 
         It is the index of the newest stored event, or the one at which a restored cluster began, if
         that is higher. If a v3 command has deleted the newest events, `tree.index` still counts

@@ -140,7 +140,7 @@ class Users:
         return V2Login(name, v3_password=stored)
 
     def _is_v3_root(self, login: V2Login) -> bool:
-        """Whether the login is a v3 user's who still has the root role and the same password."""
+        """Whether the caller logged in as a v3 user that still has the root role and password."""
         stored = self._store.v3_root_password(login.name)
         return stored is not None and stored == login.v3_password
 

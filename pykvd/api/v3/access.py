@@ -141,7 +141,7 @@ class Access:
             self.permit(stream, "watch", self._auth.check_read, key, end)
 
     def may_watch(self, login: CallerLogin | None, key: bytes, end: bytes) -> bool:
-        """Whether a stream's login is still valid, and its user may read the range."""
+        """Whether the login that opened a watch stream is still valid, and may read the range."""
         if login is not None:
             with suppress(RpcError):  # the user was deleted
                 grants = self._grants(login.user)

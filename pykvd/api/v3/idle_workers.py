@@ -65,7 +65,7 @@ class IdleWorkers:
                 del self._queues[prefix]
 
     def wake_all(self) -> None:
-        """Wake all workers to read their queues, for when the changed keys cannot be examined."""
+        """Tell all idle workers to read their queues; for when it is unknown which keys changed."""
         for prefix, workers in list(self._queues.items()):
             self._wake(prefix, b"", self._store.revision, len(workers))
 

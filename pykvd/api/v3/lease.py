@@ -152,7 +152,7 @@ class LeaseService:
         return response
 
     def _may_list_at_once(self, lease: Lease) -> bool:
-        """Whether this member can list a lease's keys right now, without waiting or pausing.
+        """Whether this member can list a lease's keys at once, in one turn of the event loop.
 
         The keys must be few and short, no write may be half applied, and the member must be a
         leader that knows that its leases are up to date.

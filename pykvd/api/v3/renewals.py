@@ -1,8 +1,8 @@
 """Lease renewals that the leader serves from memory, whichever member the client has called.
 
 A follower sends many renewals to the leader in one request, and the leader checks their
-permissions. The leader declines each renewal that would have to wait or would fail, and the
-follower then sends that one again in a request of its own.
+permissions. The leader declines each renewal that it cannot grant at once, and the follower then
+sends that renewal again in a separate request.
 """
 
 import asyncio

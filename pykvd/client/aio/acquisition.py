@@ -1,6 +1,6 @@
-"""Runs a lock, election or queue claim under asyncio, and gives it up after any exception.
+"""Acquires a lock, leadership or queue claim under asyncio, and releases it after any exception.
 
-An *acquisition* is one attempt to get such a recipe, and the time for which it is then held.
+An *acquisition* is one attempt to get one of those, and the time for which it is then held.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 SHORT_HOLD: Final = 0.1
-"""Seconds before a lock's key is watched: most locks are released sooner, and cost no watch."""
+"""Seconds until a holder watches its lock's key for deletion; most locks are released sooner."""
 
 
 class _Call(NamedTuple):
-    """The task that called a method, and its state at that moment; see `by_caller`."""
+    """The task that called a lock's or election's method, and what it held; see `by_caller`."""
 
     caller: object
     held: object
     """The acquisition that the calling task already had, if any."""
     tenure: tenures.Tenure
-    """Stands for the call's acquisition in the caller's `contextvars`; see `locks.tenures`."""
+    """The context entry by which the caller's later tasks inherit this call's acquisition."""
 
 
 _calls: dict[object, _Call] = {}
@@ -114,10 +114,10 @@ class Acquisition(BaseAcquisition[R]):
 
     @staticmethod
     def tenure_of_call() -> tenures.Tenure:
-        """Return the `Tenure` that stands for this call's acquisition in the caller's context.
+        """Return the `contextvars` entry by which the caller's tasks inherit this acquisition.
 
-        If `asyncio.wait_for` runs the call in a new task, `by_caller` has already added that tenure
-        to the original caller's context.
+        If `asyncio.wait_for` runs the call in a new task, `by_caller` has already added that entry
+        to the original caller's context. See `locks.tenures`.
         """
         call = _calls.get(_running())
         return call.tenure if call else tenures.begin()

@@ -897,9 +897,9 @@ class AsyncClient:
     ) -> None:
         """Run `function` once in each period, however many processes make this call.
 
-        A new or changed cron expression waits for its next time. Otherwise the present period runs
-        at once if it has had no run; earlier periods are skipped. A run that raises is repeated
-        after pauses that double from 10 s, and one that loses its process or its lock at once.
+        A new or changed cron expression first runs at its next match. Otherwise the present period
+        runs at once if it has had no run; earlier periods are skipped. A run that raises is retried
+        after pauses that double from 10 s; one whose process dies or lock is lost, without a pause.
         Outages and a full store are logged and outlasted; only permanent errors are raised.
 
         Args:
@@ -909,7 +909,7 @@ class AsyncClient:
             function: is called with the start of the period, and with a condition for transactions
                 that holds while this run has the schedule's lock.
             tz: the time zone of the cron expression, and of the period's start.
-            attempts: the most runs in one period, by all processes; a lost process uses one too.
+            attempts: the most runs in one period, by all processes, including crashed runs.
             stop: an event that makes this call return. A run that has begun is finished first.
 
         """
@@ -986,11 +986,11 @@ class AsyncClient:
         """Live settings: a dataclass or pydantic model with one key for each field. Needs pydantic.
 
         Args:
-            prefix: of the keys, which end with the fields' names; as text it must not end within
-                a name. A missing key has the field's default, and other keys are ignored. A value
+            prefix: of the keys, which end with the fields' names; a `str` must not end in a letter
+                or digit. A missing key has the field's default, and other keys are ignored. A value
                 is plain text, or else JSON.
             model: the class of the settings.
-            timeout: seconds for each call of the first read, and for a search of the history.
+            timeout: seconds for each request of the first read, and for finding older valid values.
 
         Raises:
             InvalidSettings: the keys do not fit the model, and no earlier valid values are stored.

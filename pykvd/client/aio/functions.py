@@ -19,7 +19,7 @@ def check(field: str, function: object) -> None:
 
 
 async def call(function: Callable[[], object]) -> None:
-    """Await `function()`."""
+    """Call `function`, and await its result if that is awaitable."""
     try:
         if inspect.isawaitable(result := function()):
             await result

@@ -116,10 +116,10 @@ class Settings(Generic[V]):
         return self._mirror.stale
 
     async def update(self, /, **fields: object) -> None:
-        """Write fields in one transaction; `value` then has them, unless the settings are stale.
+        """Write fields in one transaction; `value` then has them, unless `stale` is true.
 
         Raises ValueError, and writes nothing, if the settings would not be valid, or if a field
-        would not read back as it is given. A nested field is replaced whole.
+        would be read back as another value. A nested field is replaced whole.
         """
         await self._runner.run(self._live.update(fields))
 

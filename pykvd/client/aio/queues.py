@@ -79,7 +79,7 @@ class Claim:
 
     @property
     def name(self) -> bytes | None:
-        """The name that the claimed job was put with."""
+        """The `name` that `put` gave the claimed job, or None."""
         return self._acquisitions.current().recipe.name
 
     @property
@@ -90,26 +90,26 @@ class Claim:
     def held(self) -> Condition:
         """A condition for transactions that holds while the caller has the job.
 
-        Raises RuntimeError if the caller's block has ended, and this object has another job.
+        Raises RuntimeError if the caller's `with` block has ended, and another has a job.
         """
         return self._acquisitions.fenced(trusts_strangers=True).recipe.held()
 
     async def progress(self, value: Data) -> bool:
         """Replace the job's value: a later attempt gets this one. The job keeps its attempts.
 
-        Returns False, and writes nothing, if the claim is lost, the job is gone, or its name was
-        put again. Raises RuntimeError if the caller has no job, or if it is unclear which of this
-        object's blocks the caller belongs to; see `Lock.held`.
+        Returns False, and writes nothing, if the claim is lost, or the job was removed or replaced
+        by `put(name=...)`. Raises RuntimeError if the caller has no job, or if it is unclear which
+        `with` block the caller belongs to; see `Lock.held`.
         """
         data = arguments.data("value", value)
         return await self._runner.run(self._acquisitions.fenced().recipe.progress(data))
 
     @by_caller
     async def give_back(self) -> None:
-        """Free the job at once, without using an attempt; the end of the block then does nothing.
+        """Requeue the job at once, without using an attempt; leaving the block then does nothing.
 
-        Raises RuntimeError if the caller has no job. A claim that was lost is reported as
-        `on_lost` says.
+        Raises RuntimeError if the caller has no job. If the claim was already lost, warns or raises
+        as `on_lost` says.
         """
         use = self._acquisitions.current()
         if not use.recipe.has_job:
@@ -167,7 +167,7 @@ class Job:
         self.key: bytes = run.key
         """The key that `put` has returned, which is the same in each attempt."""
         self.name: bytes | None = run.marker.record.name
-        """The name that the job was put with."""
+        """The `name` that `put` gave the job, or None."""
         self.attempt: int = run.attempt
         """Which attempt at the job this is, from 1."""
 
@@ -179,7 +179,7 @@ class Job:
         return self._run.held()
 
     async def progress(self, value: Data) -> bool:
-        """Save a value for later attempts, as `Claim.progress` does; False if the job is lost."""
+        """Save a value for later attempts, as `Claim.progress` does; False if it was not saved."""
         return await self._runner.run(self._run.progress(arguments.data("value", value)))
 
 
@@ -216,20 +216,20 @@ class _Taking:
 
         A job is deleted when the handler returns. If the handler raises, that is logged and uses an
         attempt, unless it is the client's `NoSpace`; see also `Retry` and `GiveUp`. If the process
-        dies, its jobs are free after 20 seconds. Outages and a full store are logged and outlasted;
-        only permanent errors, such as PermissionDenied, are raised.
+        dies, its jobs are requeued after 20 seconds. Outages and a full store are logged and waited
+        out; only permanent errors, such as PermissionDenied, are raised.
 
         Args:
             handler: is called with a `Job`.
             concurrency: how many jobs run at once, each in a task.
             attempts: how often a job is tried before it becomes a dead letter; see `failed`.
-            retry_delay: seconds until the next attempt, or a function of the attempt that failed.
+            retry_delay: seconds until the next attempt, or a function of the failed one's number.
             job_timeout: seconds after which an attempt has failed. A coroutine is cancelled. A
-                plain function is left to itself, and RuntimeError is raised once 20 such are still
-                running.
+                handler's thread keeps running; `work` raises RuntimeError once 20 such threads are
+                alive.
             result_ttl: store what the handler returns for so many seconds; see `result`.
-            burst: return as soon as no job is ready, and none of this call's is running.
-            stop: an event. Jobs that have begun are finished first.
+            burst: return as soon as no job is ready, and this call is running none.
+            stop: an event; once it is set, `work` finishes its running jobs and returns.
 
         """
         functions.check("handler", handler)
@@ -283,7 +283,7 @@ class _Taking:
 
         Args:
             timeout: seconds that entering waits for a job, before it raises QueueEmpty.
-            ttl: seconds after a worker's death until its job is free.
+            ttl: seconds after a worker's death until others get its job.
             attempts: how often a job is delivered before it becomes a dead letter; see `failed`.
             retry_delay: after the block has raised, the job stays hidden for this long, and later
                 jobs pass it. A function gets the number of the attempt that failed.
@@ -311,7 +311,7 @@ class _Taking:
         return await self._runner.run(dead_letters.read(self._queue, limit))
 
     async def put_back(self, item: KeyValue) -> bool:
-        """Make a dead letter a new job, with its name and new attempts.
+        """Requeue a dead letter as a new job, with the same `name` and its attempts reset.
 
         Returns False, and changes nothing, if it is gone or a newer job has its name.
         """
@@ -320,7 +320,7 @@ class _Taking:
     async def cancel(self, key: Data) -> bool:
         """Remove the job with this key, in any state; True if it was waiting or delayed.
 
-        A worker that has the job goes on, but has lost its claim.
+        A worker that has the job keeps running it, but has lost its claim.
         """
         return await self._runner.run(removal.cancel(self._queue, arguments.key("key", key)))
 
@@ -339,8 +339,8 @@ class Queue(_Taking):
     async def put(self, value: Data, *, delay: Duration = 0, name: Data | None = None) -> bytes:
         """Add a job, which workers get after `delay` at the earliest; returns its key.
 
-        A `name` has one job at most. A put replaces that job's value, delay and attempts; if the
-        job is running, it runs again afterwards.
+        If a job with this `name` exists, the put replaces its value and delay and resets its
+        attempts; if it is running, it runs again afterwards.
         """
         return await self._runner.run(Producer(self._queue, 0, delay).put(value, name))
 
@@ -355,8 +355,8 @@ class Queue(_Taking):
     def put_operation(self, value: Data, *, delay: Duration = 0) -> ItemPut:
         """An operation for `txn().then(...)` that adds one job together with other writes.
 
-        Commit it with the client or namespace that has made this queue. This host's clock gives
-        the job its place in the queue, and the beginning of its delay.
+        Commit it with the client or namespace that has made this queue. This host's clock
+        determines the job's position in the queue, and when its delay begins.
         """
         return Producer(self._queue, 0, delay).operation(value)
 
@@ -371,7 +371,7 @@ class PriorityQueue(_Taking):
     ) -> bytes:
         """Add a job as `Queue.put` does, with a priority from 0 (first) to 65535.
 
-        A `name` that has a job already keeps that job's priority.
+        If a job with this `name` exists, it keeps its priority.
         """
         return await self._runner.run(Producer(self._queue, priority, delay).put(value, name))
 

@@ -1,4 +1,4 @@
-"""The loop of `schedule` for asyncio; `schedules.scheduling` makes its decisions."""
+"""The loop of `schedule` for asyncio; `schedules.scheduling` decides when to run."""
 
 from __future__ import annotations
 

@@ -103,7 +103,8 @@ class _Slots:
         except GeneratorExit:
             raise
         except BaseException as error:
-            # If the handler has forked and this is the child, report nothing: the parent does.
+            # If the handler has forked and this is the child, only re-raise: the worker and its
+            # jobs belong to the parent.
             if self._owner.inherited:
                 raise
             failure = error

@@ -110,8 +110,9 @@ class Engine(PerProcess):
         super().__init__()
 
     def _begin(self) -> None:
-        #: The watch streams. Greenlets and real threads cannot share one, nor can a signal handler
-        #: and the call that it interrupted. So the key is (in a greenlet, `nesting.depth`).
+        #: The watch streams. Greenlets and OS threads cannot share one, nor can a signal handler
+        #: and the client call that it has interrupted. So the dict's key is a pair: whether the
+        #: caller is a greenlet, and how many interrupted calls lie below it (`nesting.depth`).
         self._watches: dict[tuple[bool, int], Watches] = {}
         self._are_watches_shut = False
         self._logging_in: set[str | None] = set()
@@ -205,10 +206,11 @@ class Engine(PerProcess):
         return (yield from attempts.run(attempts.send))
 
     def member_time(self, timeout: Duration | None = None) -> Plan[float]:
-        """Return a server's Unix time in seconds, or this host's if servers do not report it.
+        """Return a server's Unix time in seconds, or this host's if servers do not send theirs.
 
-        The time comes in the response that renews an `identity.Ticket`. That response also has the
-        cluster's feature level, so this call may update `writers.level` too.
+        A server sends its time with each ticket that the client fetches for retrying writes (see
+        `identity.Ticket`). If all tickets have expired, this call fetches one. That also updates
+        `writers.level`, the cluster's feature level, which comes in the same response.
         """
         writers = self.writers
         now = self.clock()

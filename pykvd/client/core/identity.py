@@ -62,9 +62,9 @@ class WriteIdentities:
     def __init__(self) -> None:
         self.tickets: dict[str, Ticket] = {}
         self.level = 0
-        """The cluster's feature level, as reported with the latest `Ticket`; 0 if it is unknown."""
+        """The cluster's feature level, which a server sends with each `Ticket`; 0 if unknown."""
         self.clock_offset: float | None = None
-        """A server's Unix time, as sent with the latest `Ticket`, minus `Engine.clock()` then."""
+        """Seconds to add to `Engine.clock()` to get a server's Unix time, from the last ticket."""
         self.idle: deque[WriteIdentity] = deque(maxlen=IDLE_WRITERS)
 
     def take(self) -> WriteIdentity:

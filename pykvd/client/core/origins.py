@@ -2,8 +2,9 @@
 
 Programs use conditions and operations as protobuf messages, which take no attributes. So the
 *namespace tag* is a field that the API does not have. Copies keep the tag, and a commit removes it.
-A *guard* is the tagged condition that `held()` of a lock or similar recipe returns: it is true
-while the lock is held. A guard can carry a second condition, its *companion*, in the same field.
+A *guard* is the tagged Txn comparison that `held()` of a lock or the like returns: it is true while
+the lock is held. If that takes two comparisons, the guard carries the second, its *companion*, in
+the same field as the tag.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ def set_companion(guard: Compare, companion: Compare) -> None:
 
 
 def companion_of(condition: Compare) -> Compare | None:
-    """The condition that `set_companion` has attached, if any."""
+    """Return the second comparison that `set_companion` has attached to a guard, if any."""
     fields = UnknownFieldSet(condition)
     has_one = len(fields) > _GUARD_FIELDS and fields[_GUARD_FIELDS].field_number == _FIELD
     return Compare.FromString(fields[_GUARD_FIELDS].data) if has_one else None

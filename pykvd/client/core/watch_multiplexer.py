@@ -219,7 +219,7 @@ class Watches:
         on_error: Callable[[Exception], None],
         has_begun: Signal | None = None,
     ) -> Plan[None]:
-        """Read the stream in the background until `is_done`, unless the stream has a leader.
+        """Read the stream in the background until `is_done`, unless it has a reader already.
 
         `on_error` is called with a failure such as a refused login, while `self.lock` is held.
         """

@@ -1,4 +1,4 @@
-"""History, revert and undo, as plans (see `core.steps`). Other calls need nothing from here.
+"""The calls `history`, `revert` and `undo`, as generators of I/O steps (see `core.steps`).
 
 Read in this order:
 

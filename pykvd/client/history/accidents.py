@@ -8,9 +8,10 @@ deleted:
   right after an accident, and delete it after the repair.
 - A recipe, such as a lock, or a lease's expiry removes one thing in a revision: a job of a queue,
   an empty key such as a barrier's, or the keys of one lease. Such a deletion is *everyday work*.
-- If a job, an empty key or a key that is named after its lease was the last below the prefix, an
-  accidental `del --prefix` would look the same as everyday work. Such a deletion is *doubtful*,
-  unless it included a helper key of a queue or an election (see `recipe_keys.ends_work`).
+- If the last thing below the prefix was a job, an empty key, or a key that ends with its lease's ID
+  as a lock's does, an accidental `del --prefix` would look the same as everyday work. Such a
+  deletion is *doubtful*, unless it included a key that a queue or an election keeps for its own
+  bookkeeping (see `recipe_keys.ends_work`).
 - Of the other deletions, the last one that left the prefix empty is chosen, unless another one may
   be the accident and its keys are still missing; see `Deletions.rivals`.
 - If undoing the chosen deletion would restore nothing, the prefix's last change is chosen instead,

@@ -124,9 +124,9 @@ class GuardedWrites:
     def _put(self, put: rpc.PutRequest, revision: int) -> Plan[bool]:
         """Put a value that is too large for a conditional Txn, if its key is still at `revision`.
 
-        Reads before and after the Put stand in for the condition. If another client changed the key
-        between the first read and the Put, that client's change is restored, and the result is
-        False.
+        A plain Put cannot compare the key's mod revision, so reads before and after it do that. If
+        another client changed the key between the first read and the Put, that client's change is
+        restored, and the result is False.
         """
         if _modified((yield from self._read(put.key))) != revision:
             return False

@@ -204,9 +204,9 @@ def _newest(
 ) -> Plan[deque[PrefixChange]]:
     """Replay from each start until one has `limit` changes after it, or else replay all."""
     for start in starts:
-        # Restoring a backup skips revisions, which then count as compacted. `start` may be one of
-        # those, because behind etcd's proxy the client cannot list the restores. Ignoring that
-        # error hides no real compaction, because the full replay below would raise it too.
+        # Restoring a backup skips revisions, and reading one of those raises Compacted. `start` may
+        # be one, because behind etcd's proxy the client cannot learn which were skipped. Ignoring
+        # Compacted here hides no real compaction, because the full replay below would raise it too.
         with contextlib.suppress(errors.Compacted):
             if len(found := (yield from _summaries(replay, start, limit))) == limit:
                 return found

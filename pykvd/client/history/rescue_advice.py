@@ -40,10 +40,10 @@ def _word(key: bytes) -> str:
 
 
 def prefix_for_command(engine: Engine, prefix: bytes, flags: Sequence[str]) -> bytes:
-    """Return `prefix` as a suggested command needs it.
+    """Return the key prefix to write into a `pykvctl` command that is suggested to the user.
 
-    The client's namespace is prepended, unless the command has `flags`, which then select the
-    namespace.
+    The client's namespace is prepended, unless the command has `flags`, such as --url: the command
+    then gets the namespace from those.
     """
     return prefix if flags else prefix_of(engine) + prefix
 

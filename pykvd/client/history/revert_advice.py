@@ -48,7 +48,7 @@ class RevertAdvice:
         """
         first = sorted(moments, key=lambda each: (each == undone, each))[-1:]
         named = {each: moments[each] for each in first} | dict(moments.most_common(MOMENTS - 1))
-        with suppress(errors.EtcdError):  # a failed check must not hide the undo's own result
+        with suppress(errors.EtcdError):  # a failed read here must not make the undo itself fail
             for each in list(named):
                 if not (yield from restores_any(self._engine, self._prefix, each, self._timeout)):
                     del named[each]

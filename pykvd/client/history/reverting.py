@@ -195,9 +195,9 @@ class Revert:
         self._plan_passes()
 
     def trial(self) -> Revert:
-        """Return a dry run of this revert, with the same target and the same view of the present.
+        """Return a dry run of this revert that compares the same two revisions.
 
-        Call `begin` first: it fixes the revision that counts as the present.
+        Call `begin` first: it notes the store's present revision, which is one of the two.
         """
         trial = Revert(
             self._engine,

@@ -38,7 +38,7 @@ class Target(NamedTuple):
     arguments: dict[str, Any]
     """The keyword arguments of `pykvd.open`, or of the client."""
     shown: str
-    """The URL without its login."""
+    """The URL without its user and password, for showing in messages."""
 
 
 def target_of(url: str | None, default: str | None) -> Target:
@@ -58,7 +58,7 @@ def target_of(url: str | None, default: str | None) -> Target:
 
 
 def parse_url(source: str, url: str) -> Target:
-    """Parse a URL; raises a ValueError that begins with `source`."""
+    """Parse a URL. A ValueError's text begins with `source`, which says where the URL came from."""
     try:
         return _parse(url.strip())
     except ValueError as error:

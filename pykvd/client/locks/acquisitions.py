@@ -61,12 +61,12 @@ class BaseAcquisition(OwningProcess, Generic[R]):
         super().__init__()
         self.recipe = recipe
         self.ends_with_lease = ends_with_lease
-        """Whether revoking the lease is all the clean-up needed, wherever Ctrl-C interrupts."""
+        """Whether revoking the lease undoes this acquisition, at whichever line Ctrl-C stops it."""
         self.owner = weakref.ref(self.caller())
         self.delegated = self.is_delegated()
         self.abandoned = self.in_block = self.waiting = False
         self.has_won = False
-        """Whether this acquisition has ever been granted, even if it has ended since."""
+        """Whether this acquisition has ever got the lock or the like, even if released since."""
         self.ends_block = False
         """Set when the `with` block ends, so that the release checks for a loss."""
         self.was_lost = False
@@ -88,7 +88,7 @@ class BaseAcquisition(OwningProcess, Generic[R]):
 
     @staticmethod
     def tenure_of_call() -> tenures.Tenure:
-        """Record this call in the caller's `contextvars`, for tasks to inherit; see `tenures`."""
+        """Add a `contextvars` entry by which the caller's tasks inherit this acquisition."""
         return tenures.begin()
 
     def was_held_at_call(self) -> bool:
@@ -224,13 +224,13 @@ class Acquisitions(Generic[U]):
         return self._meant()[0]
 
     def fenced(self, *, for_token: bool = False, trusts_strangers: bool = False) -> U:
-        """Return the acquisition for which the caller gets a `held()` condition or fencing token.
+        """Return the acquisition whose `held()` comparison or fencing token the caller gets.
 
         That is the acquisition that the caller has made, or inherited through `contextvars`. Raises
         RuntimeError if it is unclear whether the caller works for the present holder or is a task
-        left over from an earlier one: the condition must be true in the first case, and false in
-        the second. With `trusts_strangers`, a caller that has no acquisition always acts for the
-        holder.
+        left over from an earlier holder: a Txn guarded by `held()` must succeed in the first case,
+        and fail in the second. With `trusts_strangers`, a caller that has no acquisition always
+        acts for the holder.
         """
         if not self._thread_local or self._statement():
             return self.current()

@@ -140,8 +140,8 @@ class ContenderKey:
         count.key = self._name + b"/"
         count.range_end = prefix_end(count.key)
         count.count_only = True
-        # Let this write exceed the storage quota a little: the program that cleans up a full store
-        # may need this lock.
+        # Let this write exceed the storage quota a little. Otherwise a program that takes this lock
+        # before it deletes keys could not make room in a full store.
         fields = WriteRequest(spare_room=True)
         try:
             done = yield from session.begin_with(self._lease_id, request, fields, deadline)
@@ -191,7 +191,7 @@ class ContenderKey:
         return rpc.Compare(target=rpc.Compare.CREATE, key=self.key, create_revision=self.revision)
 
     def is_same(self, pair: KeyValue) -> bool:
-        """Whether `pair` is the key that this contender created, not a later key of that name."""
+        """Whether `pair` is this contender's key, and not one created again after its deletion."""
         return pair.key == self.key and pair.create_revision == self.revision
 
     def check(self, deadline: float | None) -> Plan[None]:

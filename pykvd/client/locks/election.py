@@ -159,7 +159,7 @@ class Candidacy(Generic[L]):
         )
 
     def _enter(self, value: bytes, deadline: float | None) -> Plan[ContenderKey]:
-        """Create the candidate's key, under a given lease or one granted by a separate call."""
+        """Create the candidate's key, with the caller's lease or one from a separate LeaseGrant."""
         entry = self._new_entry(value, (yield from self.session.begin(deadline)).id)
         try:
             yield from entry.enter_after_others(self.line, deadline)

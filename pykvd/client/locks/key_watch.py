@@ -36,7 +36,7 @@ class KeyWatch(Generic[L]):
         self._created = entry.revision
         self._deleted = self._stopped = False
         self._stopping: Signal | None = None
-        """An event by which `stop` ends the pause before a retry; None until a watch fails."""
+        """`stop` sets this event to end the pause after a failed watch; None until one fails."""
         self._watcher: Watcher | None = None
         self.on_stop: Callable[[], object] | None = None
         """A hook that `stop` calls, to cancel a timer that has yet to start `watch`."""

@@ -78,9 +78,9 @@ def find(
 ) -> Plan[RangeResult]:
     """Read a lock's `most` oldest contender keys, or the newest ones created `before` a revision.
 
-    `only_own` skips leased keys that no lock, election or semaphore of this name has made. The
-    result's `more` says that several reads were needed, so its keys may not have existed at the
-    same time.
+    A lock waits behind any leased key under `<name>/`. `only_own` skips those that no lock,
+    election or semaphore called `name` has made. Here the result's `more` means that several reads
+    were needed, so its keys may not all have existed at the same time.
     """
     request = rpc.RangeRequest(
         key=name + b"/",
@@ -139,7 +139,7 @@ class Entry(Protocol):
     """The revision that created the key."""
 
     def is_same(self, pair: KeyValue) -> bool:
-        """Whether `pair` is this very key, and not a later key with the same name."""
+        """Whether `pair` is this contender's key, and not one created again after its deletion."""
 
     def check(self, deadline: float | None) -> Plan[None]:
         """Raise SessionExpired if the key no longer exists."""

@@ -20,7 +20,7 @@ _full_check_at: ContextVar[int] = ContextVar("pykvd_tenures_checked", default=0)
 #: `begin` usually checks only this many of the latest tenures, and drops those that have ended. It
 #: checks all of them only when their number has doubled; otherwise each acquisition would take time
 #: in proportion to the locks held. Keeping an ended tenure for longer is safe: at worst a lock's
-#: `held()` refuses a caller that it would otherwise accept.
+#: `held()` raises RuntimeError because it cannot tell for which acquisition the caller works.
 _CHECKED: Final = 16
 
 
@@ -29,7 +29,7 @@ class Use(Protocol):
 
     @property
     def active(self) -> bool:
-        """Whether the acquisition waits or holds."""
+        """Whether the acquisition is waiting for its lock, or is holding it."""
 
 
 class Tenure:

@@ -2,7 +2,10 @@
 
 All keys of the queue NAME lie under `NAME#/`; `layout` lists them. A job's payload stays in
 `job/ID`. Its state is shown by the folder that holds one small key, the job's *marker*. Each change
-of state is one transaction that moves the marker, by deleting it and putting it elsewhere:
+of state is one transaction that moves the marker, by deleting it and putting it elsewhere.
+
+A producer may give a job a name. A later `put` with the same name *updates* that job instead of
+adding another. A worker *gives back* a job by making it wait again without counting an attempt.
 
 | from    | event                                 | to                   | module         |
 | ------- | ------------------------------------- | -------------------- | -------------- |
@@ -13,9 +16,9 @@ of state is one transaction that moves the marker, by deleting it and putting it
 | running | it succeeds                           | gone, or a result    | `endings`      |
 | running | it fails, or is given back            | ready, or delayed    | `endings`      |
 | running | its last attempt fails                | failed (dead letter) | `endings`      |
-| running | it ends after its name was put again  | ready, or delayed    | `endings`      |
+| running | it was updated, and its attempt ends  | ready, or delayed    | `endings`      |
 | running | its worker's lease has ended          | ready, or delayed    | `upkeep`       |
-| failed  | `put_back`                            | ready, as a new job  | `dead_letters` |
+| failed  | a program calls `put_back`            | ready, as a new job  | `dead_letters` |
 | any     | `cancel`, `clear`                     | gone                 | `removal`      |
 
 Two rules make the moves safe:
@@ -23,8 +26,10 @@ Two rules make the moves safe:
 1. A move compares the revision of the marker that it moves, so only one of two rival moves applies.
 2. Each worker has a key with a lease. While that key exists, no other worker moves the markers of
    its running jobs. So one comparison of that key is enough for a write that deletes many finished
-   jobs and takes as many new ones.
+   jobs and takes as many new ones. A running job may still be deleted, by `cancel` or by a worker
+   whose earlier attempt has succeeded late (`removal`); deleting it again does no harm.
 
-Tools such as `undo` and `import` know nothing of markers. So a marker without a job is dropped, and
-a job without a marker is made ready. `adoption` takes over what releases up to 0.15.0 have stored.
+Commands such as `pykvctl undo` and `pykvctl import` write keys without regard to markers. So
+workers delete a marker that has no payload, and give a new marker to a payload that has none.
+`adoption` converts the jobs that releases up to 0.15.0 have stored to this layout.
 """

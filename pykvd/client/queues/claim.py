@@ -1,8 +1,9 @@
-"""The logic of `Queue.claim`: a worker that registers, takes one job, and leaves again.
+"""The logic of `Queue.claim`: a worker that writes its key, takes one job, and deletes its key.
 
 A *worker* has a key with a lease (`registration`). To *take* a job is to move its *marker*, the key
 that holds its state (see `layout`), under the worker's prefix. An *ending* is the outcome of an
-attempt (`endings`). The claim is *lost* if the lease expires or the job is cancelled meanwhile.
+attempt (`endings`); to *release* the job is to store its ending. The claim is *lost* if the lease
+expires or the job is cancelled before that. The *block* is the program's `with queue.claim()`.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ if TYPE_CHECKING:
     from pykvd.client.txn import Condition
 
 MANY_ATTEMPTS: Final = 10
-"""A claim with no limit on attempts and no retry delay warns from this attempt on."""
+"""From this attempt at a job on, `claim` warns that the job may be retried for ever.
+
+It does so only if the program has set neither `attempts` nor `retry_delay`.
+"""
 
 
 class Claim(Generic[L]):
@@ -51,7 +55,7 @@ class Claim(Generic[L]):
         self.acquired = False
         """Whether the `with` block has begun and not ended, even if the job was given back."""
         self.has_begun = False
-        """Whether the block has received the job, so that abandoning it uses up an attempt."""
+        """Whether the program's block has received the job; if so, `abandon` uses up an attempt."""
         self.was_lost = False
         """Whether the release found that the claim had already been lost."""
 
@@ -61,13 +65,13 @@ class Claim(Generic[L]):
         return bool(self._marker and self._worker and not self._worker.session.inherited)
 
     def held(self) -> Condition:
-        """A condition that holds while this claim has the job."""
+        """A condition for the program's Txns that is true only while this claim has the job."""
         if self._worker:
             return self._worker.held(self._marker)
         return self._session.guard(never(self._queue.keys.base))
 
     def begin(self, deadline: float | None, *, blocking: bool) -> Plan[bytes]:
-        """Claim the first free job, or wait for one; raises QueueEmpty."""
+        """Take the first ready job, or wait for one; return its payload. Raises QueueEmpty."""
         search = Search(self._queue, self._policy.spread)
         attempt = partial(self._try, search, deadline)
         try:
@@ -136,20 +140,20 @@ class Claim(Generic[L]):
         return endings.Success(self._marker), None
 
     def end(self, ending: Ending | None) -> Plan[None]:
-        """End the block."""
+        """Note that the `with` block has ended, and store the job's `ending` if there is one."""
         self.acquired = False
         self.was_lost = False
         if ending:
             yield from self._release(ending)
 
     def give_back(self) -> Plan[None]:
-        """Free the job at once, without using an attempt."""
+        """Make the job ready for other workers at once, without using up an attempt."""
         assert self._marker is not None
         self.has_begun = False
         return self._release(endings.given_back(self._marker))
 
     def abandon(self) -> Plan[None]:
-        """Give up the claim without an outcome; if the block had begun, that uses an attempt."""
+        """Give up the job without an ending; if the block had received it, that uses an attempt."""
         self.acquired = False
         return self._give_up(None, None)
 
@@ -198,7 +202,10 @@ class Claim(Generic[L]):
             self._worker = None
 
     def _give_up(self, failure: BaseException | None, deadline: float | None) -> Plan[None]:
-        """End the worker and free its job: at once if servers respond, else in the background."""
+        """Delete the worker's key, so that other workers can get its job.
+
+        That happens at once if servers respond, else in the background.
+        """
         engine = self._queue.engine
         worker, self._worker = self._worker, None
         running = [self._marker_key] if self.has_begun else []

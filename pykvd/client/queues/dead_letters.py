@@ -1,4 +1,9 @@
-"""Dead letters: jobs whose last attempt has failed, each in one key with the report of why."""
+"""Dead letters: jobs whose last attempt has failed.
+
+Each is one key under the queue's `failed/`, with the job's payload and a *report*: the error, its
+traceback, and the worker's host and process ID. A job may have a *name*, given to `put`, which no
+other job of the queue has; its dead letter remembers that name, but does not reserve it.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +40,10 @@ class Report(NamedTuple):
 
 
 NO_REPORT: Final = Report("the last attempt has reported no error; its worker may have died")
-"""The report for a job that has no attempts left, although no worker has reported an error."""
+"""The report for a job that a worker takes and finds to have no attempts left.
+
+This happens, for example, if the worker of the job's last attempt has died.
+"""
 
 
 def report_of(failure: BaseException | None) -> Report:
@@ -70,7 +78,7 @@ def decode(pair: KeyValue) -> DeadLetter:
 
 
 class Pages:
-    """Reads a queue's dead letters in pages, skipping jobs that fail after the read began."""
+    """Reads a queue's dead letters in pages, skipping those created after the first page's read."""
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
@@ -110,7 +118,7 @@ def read(queue: Queue, limit: int) -> Plan[list[DeadLetter]]:
 
 
 def put_back(queue: Queue, letter: object) -> Plan[bool]:
-    """Call `retry` for a dead letter that `read` returned; raises TypeError or ValueError."""
+    """Requeue a dead letter, as `retry` does; TypeError or ValueError if it is not this queue's."""
     if not isinstance(letter, KeyValue):
         raise TypeError(f"item: expected one of failed(), got {type(letter).__name__}")
     if not is_key_of(queue, letter.key):

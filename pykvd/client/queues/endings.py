@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 class Success(NamedTuple):
-    """The job is deleted; with a `ttl`, its encoded `result` is stored."""
+    """The job is deleted; with a `ttl`, the handler's encoded `result` is kept for that long."""
 
     marker: Marker
     result: bytes = b""
@@ -67,7 +67,10 @@ def given_back(marker: Marker, delay: float = 0) -> Requeue:
 
 
 class RetryPolicy:
-    """Decides what follows a failed attempt; raises TypeError or ValueError."""
+    """Decides whether and when a failed job is retried.
+
+    The constructor raises TypeError or ValueError for a bad argument.
+    """
 
     def __init__(self, attempts: int | None, retry_delay: RetryDelay) -> None:
         self.attempts = 0 if attempts is None else arguments.integer("attempts", attempts, 1)
@@ -90,12 +93,13 @@ class RetryPolicy:
     def spread(self, record: Record) -> float:
         """Return the upper bound of the random delay for a job whose worker has died.
 
-        If that worker had several jobs, the delays keep them from running together again, in case
-        one of them killed it. The bound is the job's normal retry delay.
+        If that worker had several jobs, one of them may have crashed its process. Random delays
+        make it unlikely that the others run beside that job again, and lose another attempt. The
+        bound is the job's normal retry delay.
         """
         try:
             return self._delay_after(record)
-        except Exception:  # noqa: BLE001 - `after` reports an error of `retry_delay`
+        except Exception:  # noqa: BLE001 - `after` returns such errors when an attempt fails
             return 0
 
     def _delay_after(self, record: Record) -> float:
@@ -111,7 +115,8 @@ class RetryPolicy:
     ) -> tuple[Ending, Exception | None]:
         """Return a failed attempt's ending, and any exception of the `retry_delay` function.
 
-        With `reports`, a dead letter records any exception; otherwise only GiveUp.
+        If the job becomes a dead letter, the text and traceback of `failure` are stored in it only
+        if `reports` is set or `failure` is a GiveUp.
         """
         record = marker.record
         gives_up = isinstance(failure, errors.GiveUp)
@@ -126,7 +131,7 @@ class RetryPolicy:
             if isinstance(failure, errors.Retry) and failure.after is not None:
                 return Requeue(marker, counted, delay_seconds("after", failure.after)), None
             return Requeue(marker, counted, self._delay_after(record)), None
-        except Exception as error:  # noqa: BLE001 - the caller raises it, once the job is free
+        except Exception as error:  # noqa: BLE001 - raised later, once the job is requeued
             return Requeue(marker, counted), error
 
 
@@ -138,7 +143,7 @@ def save_progress(queue: Queue, marker: Marker, is_alive: Condition, data: bytes
 
 
 def transaction(queue: Queue, ending: Success | Requeue, deadline: float | None) -> Plan[Draft]:
-    """Build the Txn of an ending, which applies if nothing has happened to the job meanwhile."""
+    """Build an ending's Txn, which fails if the marker has changed or the job was put again."""
     marker = ending.marker
     draft = _guarded(queue, marker).then(delete(marker.key))
     if isinstance(ending, Success):
@@ -211,7 +216,11 @@ def _fail(queue: Queue, ending: Failure, deadline: float | None) -> Plan[bool | 
 
 
 def _after_refusal(queue: Queue, ending: Ending, deadline: float | None) -> Plan[bool | Exception]:
-    """Handle an ending whose Txn failed: the job was put again, or its marker was moved."""
+    """Handle an ending whose Txn's conditions failed.
+
+    Either the job was put again, and is requeued here with its attempts reset, or its marker was
+    moved or deleted, so that this worker no longer has the job.
+    """
     marker = ending.marker
     while name := marker.record.name:
         delay_key = queue.keys.delay + marker.job_id

@@ -1,4 +1,8 @@
-"""The logic of `Queue.get`, which deletes a job as it takes it, and restores it if interrupted."""
+"""The logic of `Queue.get`, which deletes a job in the same write that fetches it.
+
+If the caller times out, is cancelled or gets Ctrl-C before it has received the payload, the job is
+written back, so that it is not lost.
+"""
 
 from __future__ import annotations
 
@@ -35,8 +39,10 @@ def _remove(queue: Queue, search: Search, deadline: float | None) -> Plan[bytes 
         if not removed:
             return None
         job = removed[0]
+        # If the job was put with `name=`, delete the key that maps the name to the job. A failure
+        # is harmless, because `put` ignores such a key if its job is gone.
         if freeing := removal.freeing_name(queue, job.marker):
-            with contextlib.suppress(errors.EtcdError):  # `put` ignores a name whose job is gone
+            with contextlib.suppress(errors.EtcdError):
                 yield from queue.commit_move(Draft().then(*freeing), deadline)
         return job.payload
 
@@ -53,7 +59,7 @@ def _remove(queue: Queue, search: Search, deadline: float | None) -> Plan[bytes 
 
 
 def _give_back(queue: Queue, removed: list[Taken], timeout: float) -> Plan[None]:
-    """Put back the job that `get` has removed after its caller timed out or was interrupted.
+    """Write back the job that `get` has deleted, because its caller has stopped waiting for it.
 
     A `timeout` below UNDO_TIMEOUT means that the caller is waiting for this clean-up; otherwise it
     runs in the background.
@@ -70,13 +76,14 @@ def _give_back(queue: Queue, removed: list[Taken], timeout: float) -> Plan[None]
 
 
 def _restore(queue: Queue, job: Taken) -> Plan[None]:
-    """Put an undelivered job back in its place, unless a newer job was put with the same name."""
+    """Write an undelivered job back under its old ID, unless a newer job has taken its `name`."""
     keys = queue.keys
     marker = job.marker
     puts = Draft().then(put(keys.job + marker.job_id, job.payload))
     puts.then(put(keys.ready + marker.job_id, marker.record.encode()))
-    # Nest the puts, as `taking` does. etcd has no spare room above its quota, but it counts only a
-    # Txn's outer puts, so a full etcd still takes back the job that it has just deleted.
+    # Put the keys in a nested Txn, as `taking` does. Unlike pykvd, etcd lets no write exceed its
+    # storage quota, but it checks only a Txn's top-level puts against the quota. So a full etcd
+    # still accepts the job that it has just deleted.
     if name := marker.record.name:
         puts.then(put(keys.name + name, marker.job_id))
         draft = Draft().when(value(keys.name + name) != marker.job_id).otherwise(nested(puts))

@@ -53,7 +53,7 @@ class Summary:
     """How long the oldest ready job has been waiting; None if there is none."""
     workers: int
     foreign_key: bytes | None
-    """The first key under `NAME/` that is no job, if there is one (see `adoption.Scan`)."""
+    """The first key under `NAME/` that workers ignore, although it may be meant as a job."""
     exists: bool
     """Whether the queue has any key."""
 
@@ -68,7 +68,7 @@ class JobInfo:
     """The attempts that are used up, without one that is running."""
     value: bytes
     due_in_s: float | None = None
-    """The rest of a delayed job's delay; None for an old item, whose key does not tell."""
+    """Seconds until a delayed job is due; None for other jobs, and for all old items."""
 
 
 @dataclass(frozen=True)
@@ -132,7 +132,7 @@ def describe(queue: Queue, limit: int = 10) -> Plan[Details]:
 
 
 def list_queues(engine: Engine, prefix: bytes) -> Plan[list[Summary]]:
-    """Summarize the queues whose names begin with `prefix`. Reads the names of all keys there."""
+    """Summarize the queues whose names begin with `prefix`; this lists all keys with the prefix."""
     summaries = []
     for name in sorted((yield from find_queues(engine, prefix)).names):
         summaries.append((yield from summarize(Queue(engine, name))))  # noqa: PERF401 - a plan
@@ -152,7 +152,7 @@ def find_queues(engine: Engine, prefix: bytes, since: int = 0) -> Plan[Found]:
 
 
 def _name_to_open(name: bytes) -> bytes:
-    """Return the name to pass to `Queue`, which strips one final slash: double such a slash."""
+    """Double a final slash in a queue's name, because `Queue` strips one from its argument."""
     return name + b"/" if name.endswith(b"/") else name
 
 

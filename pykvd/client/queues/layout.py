@@ -9,11 +9,11 @@ change of state *moves* the marker: one Txn deletes it and puts it into another 
 | `ready/ID`         | the marker of a job that waits; the first is the next job      |
 | `run/WORKER/ID`    | the marker of a job that this worker has                       |
 | `due/TIME/ID`      | the marker of a job that is delayed until TIME                 |
-| `delay/ID`         | that TIME, by which the marker is found from the ID            |
+| `delay/ID`         | that TIME, so that `due/TIME/ID` can be found from the ID      |
 | `failed/ID`        | a dead letter: a line of JSON about the failure, then payload  |
-| `worker/WORKER`    | host, process and slots, under the worker's lease              |
-| `name/NAME`        | the ID of the job with this name                               |
-| `result/ID`        | what the handler has returned, with a time to live             |
+| `worker/WORKER`    | the worker's host, process ID and concurrency; has its lease   |
+| `name/NAME`        | the ID of the job that a producer has put with `name=NAME`     |
+| `result/ID`        | what the job's handler has returned, with a time to live       |
 
 An ID is a priority in five digits, a slash, a TIME, and 15 random digits. A TIME is 19 digits of
 Unix nanoseconds. So an ID ends in 34 digits. That matters to workers of 0.15.0: one that serves the
@@ -82,17 +82,20 @@ class Keys:
 
 
 class Record(NamedTuple):
-    """The value of a marker, which is empty for a new job without a name."""
+    """The fields in a marker's value; that value is empty for a new job put without `name=`."""
 
     attempts: int = 0
     """The attempts that are used up, not counting one that is running."""
     unlimited: int = 0
-    """Failures in `claim(attempts=None)` blocks; kept apart, so that they use up no attempts."""
+    """How often the job has failed in `claim(attempts=None)` blocks, which set no limit.
+
+    These failures are not in `attempts`, so they do not count against another worker's limit.
+    """
     name: bytes | None = None
     old_key: bytes | None = None
-    """If the job was stored by 0.15.0 or earlier (see `adoption`), its key then, after `NAME/`."""
+    """If 0.15.0 or earlier stored the job, under the key `NAME/ITEM`, that ITEM; see `adoption`."""
     since: int = 0
-    """When the job became ready, if that is not the time in its ID."""
+    """When the job became ready, in Unix nanoseconds; 0 means the TIME in its ID."""
 
     def encode(self) -> bytes:
         """The marker's value."""
@@ -156,7 +159,7 @@ def text_in(fields: dict[str, object], name: str) -> str | None:
 
 
 def bytes_in(fields: dict[str, object], name: str) -> bytes | None:
-    """A field that was given as bytes; None if it is missing."""
+    """A field that was passed to `encode_fields` as bytes; None if it is missing."""
     try:
         return (text_in(fields, name) or "").encode(errors="surrogateescape") or None
     except UnicodeEncodeError:

@@ -74,7 +74,7 @@ class Producer:
         return self._queue.explained(self._put_many(data))
 
     def operation(self, payload: Data) -> ItemPut:
-        """The put of a job, for the caller's own transaction."""
+        """Return an operation that adds a job, for the caller to include in its own Txn."""
         (job_id,) = new_keys(self._priority, 1)
         due = clocks.time_ns() + int(self._delay * NANOSECONDS) if self._delay else 0
         request = self._adding(job_id, arguments.data("value", payload), NEW, due)
@@ -127,7 +127,7 @@ class Producer:
         return self._keys.job + job_id if (yield from self._queue.commit(draft, deadline)) else None
 
     def _updating(self, job_id: bytes, data: bytes, record: Record, deadline: float) -> Plan[Draft]:
-        """Build the Txn that replaces a named job's value, delay and attempts."""
+        """Build the Txn that replaces an existing named job's payload, delay and attempt count."""
         assert record.name is not None
         keys = self._keys
         due = yield from self._queue.due_after(self._delay, deadline)
@@ -149,8 +149,9 @@ class Producer:
             pairs.update(keys.waiting(job_id, record._replace(old_key=marker.record.old_key), due))
             draft.then(*(delete(key) for key in (marker.key, delay_key) if key not in pairs))
         else:
-            # The job is running. When that attempt ends, its worker will see that the name's key is
-            # newer than the marker, and will requeue the job with the delay in `delay/ID`.
+            # The job is running. This Txn rewrites `name/NAME`, so when the attempt ends, the
+            # worker will see that this key is newer than the job's marker. It will then requeue the
+            # job, delayed until the time in `delay/ID` if that key exists.
             draft.when(version(ready_key) == 0)
             draft.then(put(delay_key, layout.time_text(due)) if due else delete(delay_key))
         return draft.then(*(put(*pair) for pair in pairs.items()))
@@ -176,7 +177,7 @@ class Producer:
         return new_keys(self._priority, many, layout.time_in(last[0].key[start:]) if last else 0)
 
     def _later_than(self, job_id: bytes) -> tuple[bytes, bytes]:
-        """The range of the jobs from this ID on that have its priority."""
+        """The key range of the jobs that have this ID's priority, from this ID to the last one."""
         return self._keys.job + job_id, self._keys.job + self._priority + b":"  # ":" follows "9"
 
     def _pairs(
@@ -195,9 +196,10 @@ class Producer:
 def holder_of(
     queue: Queue, name: bytes, deadline: float | None
 ) -> Plan[tuple[bytes | None, Draft]]:
-    """Return the ID of the job with this name, or None, and a Txn with only conditions.
+    """Return the ID of the job with this name, or None, and a Txn that guards taking the name.
 
-    If the ID is None, those conditions hold for as long as the name stays free.
+    The Txn has conditions but no operations. If the ID is None, the caller can add a job with the
+    name under those conditions: they fail if another job has got the name since this read.
     """
     key = queue.keys.name + name
     (found,) = yield from queue.read(get(key), deadline=deadline)

@@ -57,11 +57,14 @@ class Hints:
     has_ready: bool = False
     """Whether further jobs were ready after the last one that was taken."""
     upkeep_at: float = -math.inf
-    """When a busy caller next checks for due or abandoned jobs (`upkeep`), by `Engine.clock`."""
+    """When a caller that keeps finding jobs must next run `upkeep`, by `Engine.clock`.
+
+    That module makes ready the delayed jobs that are due, and the jobs of dead workers.
+    """
     contention: int = 0
     """Rises when a plain Txn loses a job to another worker, and falls with each success."""
     write_seconds: float = 0.0
-    """The duration of the last plain Txn that took jobs; it scales the pause after a conflict."""
+    """The duration of the last plain Txn; it scales the pause after losing a job to a rival."""
 
 
 @lru_cache(maxsize=1024)
@@ -71,7 +74,11 @@ def _hints(_client: object, _base: bytes) -> Hints:
 
 
 class Queue:
-    """A queue or priority queue. With `inbox`, plain keys under `NAME/` become its jobs."""
+    """A queue or priority queue.
+
+    Its own keys lie under `NAME#/`. With `inbox`, keys that programs write directly under `NAME/`
+    become its jobs too (see `adoption`).
+    """
 
     def __init__(
         self, engine: Engine, name: bytes, *, has_priorities: bool = False, inbox: bool = False
@@ -150,7 +157,7 @@ class Queue:
             paging.advance_page(request.request_range, page.kvs, PAGE)
 
     def commit(self, draft: Draft, deadline: float | None = None) -> Plan[TxnResult]:
-        """Commit an ordinary Txn."""
+        """Commit a Txn that, unlike one of `commit_move`, may not exceed the storage quota."""
         return waiting.commit(self.engine, draft, bounded(self.engine, deadline))
 
     def commit_move(
@@ -214,7 +221,7 @@ def does_not_fit(error: Exception) -> bool:
 
 
 def delay_seconds(field: str, delay: Duration) -> float:
-    """The seconds of a delay; 0 if it is over. Raises TypeError or ValueError."""
+    """Convert a delay to seconds, a negative one to 0. Raises TypeError or ValueError."""
     seconds = in_seconds(delay)
     if isinstance(seconds, int | float) and seconds <= 0:
         return 0

@@ -58,7 +58,10 @@ class Registration(Generic[L]):
         self.may_exist = False
         """Whether a write of the worker's key was sent, and the worker has not left since."""
         self._writer: WriteIdentity | None = None
-        """The writer id (`core.identity`) of the joining write, while its outcome is unknown."""
+        """The writer id (`core.identity`) of the write that joins, until it gets a response.
+
+        `_send_leaving` reuses this id, so that servers refuse that write if it arrives late.
+        """
 
     @property
     def is_kept(self) -> bool:
@@ -71,11 +74,14 @@ class Registration(Generic[L]):
             self.session.lease.let_go()
 
     def is_alive(self) -> Condition:
-        """A condition that holds while the worker's key has its lease."""
+        """A Txn condition that is true while the worker's key exists and has the worker's lease."""
         return lease_of(self.key) == self._lease_id
 
     def held(self, marker: Marker | None) -> Condition:
-        """A condition that the worker's key exists and `marker` is unchanged; false for None."""
+        """A Txn condition that this worker still has the job of `marker`; never true for None.
+
+        It requires that the worker's key exists, and that the marker is unchanged.
+        """
         if marker is None or not self.is_kept:
             return self.session.guard(never(self.key))
         guard = self.session.guard(mod_revision(marker.key) == marker.revision)
@@ -85,7 +91,7 @@ class Registration(Generic[L]):
     def write(
         self, request: rpc.TxnRequest, take: Take | None, deadline: float | None
     ) -> Plan[rpc.TxnResponse]:
-        """Send a Txn with the condition that the worker lives; raises LeaseLost if it does not.
+        """Send a Txn on condition that the worker's key exists; raises LeaseLost if it does not.
 
         The first write has no such condition, and joins instead: it grants the lease, and its last
         operation puts the worker's key.
@@ -155,10 +161,10 @@ class Registration(Generic[L]):
         yield from self.session.end_quietly(deadline)
 
     def leave(self, running: Container[bytes] = (), deadline: float | None = None) -> Plan[None]:
-        """Give back the jobs that are not `running`, and end the lease.
+        """Give back the worker's jobs, except those with markers in `running`, and end its lease.
 
-        Other workers then treat the `running` jobs as those of a dead worker. After an error the
-        lease is left to expire.
+        Other workers then requeue the `running` jobs and count an attempt for each, as if this
+        worker had died. If a request fails, the lease is left to expire.
         """
         if not self.may_exist:
             return

@@ -62,9 +62,9 @@ def _cancel(queue: Queue, key: bytes) -> Plan[bool]:
             return was_waiting
     while True:
         found = yield from _find(queue, job_id, deadline)
-        # Use `commit`, not `commit_move`, which resends a write to etcd after a lost response. If
-        # the first write had applied, this loop would then find the job gone, and wrongly report
-        # that it was not waiting.
+        # Do not use `commit_move`, which resends a write to etcd after a lost response. If the
+        # first write had applied, this loop would then find the job gone, and `cancel` would return
+        # False for a job that was waiting.
         if (yield from queue.commit(found.removal, deadline)):
             return found.is_waiting if found.exists else was_waiting
         if queue.engine.clock() >= deadline:
@@ -74,9 +74,10 @@ def _cancel(queue: Queue, key: bytes) -> Plan[bool]:
 def remove_finished(
     queue: Queue, marker: Marker, also: Draft, deadline: float | None
 ) -> Plan[None]:
-    """Remove a job whose handler has succeeded after its worker's claim was lost.
+    """Remove a job whose handler has succeeded, although its worker no longer had the job.
 
-    The removal is one Txn with the conditions and operations of `also`.
+    The job may have been requeued, as after the worker's lease expired, and would run again. The
+    Txn that removes it includes the conditions and operations of `also`.
     """
     while (found := (yield from _find(queue, marker.job_id, deadline))).exists:
         try:
@@ -126,7 +127,7 @@ def _find(queue: Queue, job_id: bytes, deadline: float | None) -> Plan[_Found]:
 
 
 def clear(queue: Queue) -> Plan[int]:
-    """Remove all jobs and dead letters, and return their number. Results and workers stay."""
+    """Remove all jobs and dead letters, and return their number; keep results and workers' keys."""
     return queue.explained(_clear(queue))
 
 

@@ -1,4 +1,4 @@
-"""Encodes the values that handlers return, and waits for a job's result."""
+"""Encodes a job's *result*, the value that its handler in `Queue.work` returns, and awaits it."""
 
 from __future__ import annotations
 

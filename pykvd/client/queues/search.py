@@ -42,7 +42,10 @@ BUSY_PAUSE: Final = 0.25
 POLL_PAUSE: Final = 1.0
 """Seconds between an idle worker's surveys if the servers send no wake-ups, as with etcd."""
 IDLE_PAUSE = 3.0
-"""Seconds between an idle worker's surveys if it gets wake-ups, in case its watch has stalled."""
+"""Seconds between an idle worker's surveys if it gets wake-ups.
+
+These surveys find the jobs that the worker would miss if its watch had stalled.
+"""
 DUE_MARGIN: Final = 0.001
 """Seconds that a worker sleeps past a delayed job's due time, lest rounding wake it too early."""
 _MISSED: Final = "no item came in time"
@@ -51,8 +54,9 @@ _MISSED: Final = "no item came in time"
 class Search:
     """One caller's search for jobs.
 
-    `spread` gives the longest random delay for a job of a dead worker, and `running` identifies the
-    jobs that the caller is still running; see `upkeep.free_abandoned`.
+    A survey requeues the jobs of dead workers (`upkeep.free_abandoned`). `spread` gives the longest
+    random delay for such a job. `running` returns the `run/` keys of the jobs that the caller is
+    still running, so that it does not requeue those if its own lease has ended.
     """
 
     def __init__(
@@ -75,7 +79,10 @@ class Search:
         self.watcher: Watcher | None = None
         self._is_empty = True
         self.is_fresh = False
-        """Whether nothing is known to have happened since the last survey."""
+        """Whether the last survey still counts as current.
+
+        False if that survey freed jobs or lost a race to do so, and after a take or `outdate`.
+        """
 
     @property
     def expects_job(self) -> bool:
@@ -101,7 +108,9 @@ class Search:
             if not old_reads:
                 raise
             seen = yield from upkeep.outline(queue, deadline)
-            self._old.note_denial()  # only now is it known that `NAME/` was denied, not `NAME#/`
+            # The read succeeded without `old_reads`. So the user may access the queue's own keys
+            # (`NAME#/`), but not `NAME/`, where releases up to 0.15.0 stored jobs.
+            self._old.note_denial()
         self._revision = seen.jobs.revision
         self._is_empty = not (seen.jobs.count or any(seen.others))
         moved = yield from upkeep.free_due(queue, seen, deadline)
@@ -207,7 +216,7 @@ class Search:
                     raise errors.QueueEmpty("no item in time: others were faster")
 
     def _sleep(self, deadline: float | None) -> Plan[None]:
-        """Wait until a job seems free, or a survey is due; raises QueueEmpty at the deadline."""
+        """Wait until a job seems ready, or a survey is due; raises QueueEmpty at the deadline."""
         clock = self._engine.clock
         end = deadline or math.inf
         # Survey once more shortly before the deadline. QueueEmpty must rest on a recent response,

@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 TAKE_MAX: Final = 256
 """The most finished jobs that one `Take` request deletes, and the most ready jobs that it takes."""
 #: The most finished jobs that one plain Txn deletes, and the most ready jobs that it takes.
-#: Deleting a job needs two operations and taking one needs three, hence the 5. The 3 are for the
-#: nested Txn, the read of the next ready markers, and the put of the worker's key.
+#: Deleting a job needs two operations and taking one needs three, hence the division by 5. The 3
+#: subtracted are the nested Txn, the read of the next ready markers, and the put of a worker's key.
 PLAIN_MAX: Final = (MAX_OPS - 3) // 5
 FALLBACKS: Final = 7
 """How many alternative jobs a plain Txn for one job lists, in case other workers take the first."""
@@ -53,14 +53,14 @@ class Taken(NamedTuple):
 
 
 class Order(NamedTuple):
-    """What one write is to take, and to delete."""
+    """How many ready jobs one write is to take and for whom, and which finished jobs it deletes."""
 
     worker: Registration[Any] | None
     """Who gets the jobs. None for `get`, which deletes them."""
     count_max: int
     """The most jobs to take."""
     finished: list[bytes]
-    """The IDs of the worker's finished jobs. Those that the write deletes leave this list."""
+    """The IDs of the worker's finished jobs; `Taker` removes each one whose job it has deleted."""
     deadline: float | None = None
     before: bytes = b""
     """If not empty, only jobs with smaller IDs are taken."""
@@ -163,7 +163,11 @@ class Taker:
     def _moving(
         self, worker: Registration[Any] | None, choices: list[list[Marker]], revision: int
     ) -> Operation:
-        """Build nested Txns that take the first of `choices` that is unchanged since `revision`."""
+        """Build nested Txns that try each of `choices` in turn, until one can be taken.
+
+        A choice is a list of ready markers that were read at `revision`. It is taken as a whole,
+        and only if no other client has changed or taken any of its markers since.
+        """
         keys = self._keys
         following: list[Operation] = []
         for markers in reversed(choices):
@@ -196,7 +200,7 @@ class Taker:
         if not moved:
             hints.contention = min(hints.contention + 2, CONTENTION_MAX)
             if hints.contention == CONTENTION_MAX:
-                self._ready = None  # the next try waits a moment, and reads again
+                self._ready = None  # so the next `by_txn` pauses, and rereads the ready markers
         if not (moved and choices):
             return []
         hints.contention = max(hints.contention - 1, 0)
@@ -227,7 +231,7 @@ class Taker:
     def write(
         self, order: Order, request: rpc.TxnRequest, take: Take | None = None
     ) -> Plan[rpc.TxnResponse]:
-        """Send a Txn that takes jobs for an order; raises LeaseLost."""
+        """Send a Txn that takes jobs for `order`; raises LeaseLost if its worker's key is gone."""
         if order.worker:
             return order.worker.write(request, take, order.deadline)
         engine = self._queue.engine

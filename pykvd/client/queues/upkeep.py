@@ -1,7 +1,7 @@
 """Makes jobs ready again: delayed jobs that are due, jobs of dead workers, and unmarked jobs.
 
 A job's *marker* is the key that holds its state (see `layout`). A job is *unmarked* if it lacks
-one, as after an `import`. A worker is *dead* once its lease has ended, which deletes its key.
+one, as after `pykvctl import`. A worker is *dead* once its lease has ended, which deletes its key.
 
 A queue has no process of its own, so every client that looks for jobs reads the queue's state (a
 *survey*) and does this upkeep. Each write is conditional on what the client has read, so any number
@@ -156,7 +156,7 @@ def free_abandoned(
     running: Container[bytes],
     deadline: float | None,
 ) -> Plan[list[bool | Exception]]:
-    """Count an attempt for each job of a dead worker, and have it wait again.
+    """Requeue each job of a dead worker, and count the attempt that the worker had begun.
 
     If a worker had several jobs, one of them may have killed it. So each gets a random delay of up
     to `spread` seconds, which makes it unlikely that the harmless jobs run beside that one again.
@@ -200,9 +200,9 @@ def mark_unmarked(queue: Queue) -> Plan[list[bool | Exception]]:
             pairs = keys.waiting(job_id, Record(name=names.get(job_id)), times.get(job_id, 0))
             draft = Draft().when(mod_revision(job.key) == job.mod_revision)
             draft.when(version(keys.ready + job_id) == 0)
-            # Rewrite the job's key to change its revision, so that the same repair by another
-            # worker fails. The check of `ready/` alone would pass again once the job is taken, and
-            # the job would get a second marker.
+            # Rewrite the job's key to change its revision, so that another worker's Txn to mark the
+            # same job fails. The condition that `ready/ID` is absent is not enough: it is true
+            # again once a worker has taken the job, which would then get a second marker.
             touch = put(job.key, b"", ignore_value=True, ignore_lease=True)
             drafts.append(draft.then(touch, *(put(*pair) for pair in pairs)))
         return (yield from queue.commit_moves(drafts))

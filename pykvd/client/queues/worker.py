@@ -5,6 +5,10 @@ outcome is an *ending* (`endings`). A *take* is the write that deletes finished 
 ones, by moving their *markers*, the keys that hold their state, under this worker's prefix
 (`taking`). A *survey* reads the queue's state (`search`).
 
+A worker is *stopped* by the program's `stop` event, and then waits for its running handlers. It is
+*interrupted* by an exception such as Ctrl-C, the cancellation of its task, or a permanent error
+of the store, and then does not wait for them.
+
 Three kinds of threads or tasks share a `Worker`:
 
 - One executes `Worker.run`, and makes all requests. It ends finished jobs and takes new ones.
@@ -58,7 +62,7 @@ TTL: Final = 20
 STOP_POLL: Final = 0.25
 """Seconds between two calls of `stop.is_set()`. Polling works with any kind of event."""
 LEAVE_WAIT: Final = 0.5
-"""Seconds that a stopped worker without jobs waits for the deletion of its key."""
+"""Seconds that a stopped worker without jobs waits for the store to delete its `worker/` key."""
 CHECK_PAUSE: Final = 3.0
 """Seconds between two checks for jobs that the store lists as this worker's, but no slot has.
 
@@ -89,7 +93,7 @@ class Run(Generic[L]):
         return self._queue.key_of(self.marker)
 
     def held(self) -> Condition:
-        """A condition that holds while this attempt has the job."""
+        """A condition for the handler's Txns that is true only while this attempt has the job."""
         return self.worker.held(None if self.is_over else self.marker)
 
     def progress(self, data: bytes) -> Plan[bool]:
@@ -104,7 +108,7 @@ class Run(Generic[L]):
 
 
 class Worker(Generic[L]):
-    """One call of `work`; raises TypeError or ValueError."""
+    """The state of one call of `work`; a bad argument raises TypeError or ValueError."""
 
     def __init__(
         self,
@@ -139,8 +143,8 @@ class Worker(Generic[L]):
         self._running: dict[Run[L], float] = {}
         """The deadline of each run whose handler is executing.
 
-        A run can end by returning and by timing out at once; only the thread that pops it from here
-        records its ending.
+        A handler may return just as its run times out, so that two threads try to end the run. Only
+        the one that pops the run from this dict records its ending.
         """
         self._reports: deque[tuple[Run[L], Ending]] = deque()
         self.error: BaseException | None = None
@@ -159,7 +163,7 @@ class Worker(Generic[L]):
         self._finished: list[Run[L]] = []
         """Successful runs whose jobs the next take will delete."""
         self._endings: list[tuple[Run[L], Ending]] = []
-        """All other endings that are not stored yet."""
+        """The runs whose endings are not stored yet, apart from those in `_finished`."""
         self._worker = Registration(queue, session, self.slots)
         self._search = Search(queue, policy.spread, self._held_keys)
         self._events: deque[Event] = deque()
@@ -171,7 +175,7 @@ class Worker(Generic[L]):
     # For the slots
 
     def begin(self, run: Run[L]) -> bool:
-        """Note that a handler is about to get a job; False if the worker is ending."""
+        """Start a run's timeout; False if the worker is ending, so the handler must not be run."""
         self._running[run] = self._clock() + self.timeout
         if self._is_interrupted or self._is_leaving:
             self._running.pop(run, None)
@@ -180,7 +184,10 @@ class Worker(Generic[L]):
         return True
 
     def report(self, run: Run[L], returned: object, failure: BaseException | None) -> bool:
-        """Record a handler's outcome; False if the run had timed out or was interrupted."""
+        """Pass a handler's return value or exception to `Worker.run`, which stores the ending.
+
+        Returns False, and does nothing, if `expire` or `interrupt` has already failed the run.
+        """
         if self._running.pop(run, None) is None:
             return False
         try:
@@ -224,16 +231,20 @@ class Worker(Generic[L]):
         jobs_logger().warning(text, quoted(run.key), str(failure))
         self._full_streak += 1
         self._pause_until = self._clock() + _backoff(self._full_streak)
-        # The worker now pauses, and the job is delayed. After its delay the job returns to its old
-        # place, at the front of the queue, so the delay must outlast the worker's pauses. Otherwise
-        # a few jobs that always raise NoSpace would be first at each take, and block all others.
+        # The worker takes no jobs until `_pause_until`, and this job is delayed. After its delay
+        # the job returns to its old place, at the front of the queue, so the delay must outlast the
+        # worker's pauses. Otherwise a few jobs whose handlers always raise NoSpace would be first
+        # at each take, and block all others.
         delay = FULL_DELAY + BACKOFF_MAX * (self._full_streak - 1)
         return endings.given_back(run.marker, min(delay, FULL_DELAY_MAX))
 
     # For the caller of `work`
 
     def expire(self, abandon: Callable[[Run[L]], None]) -> float:
-        """Fail the runs whose time is up; return the seconds until the caller must call again."""
+        """Fail the runs that exceed `job_timeout`; return the seconds until the next call is due.
+
+        Each such run is passed to `abandon`, which cancels its handler or stops waiting for it.
+        """
         now = self._clock()
         pause = min(STOP_POLL, self.timeout, max(self._return_at - now, 0))
         for run, deadline in self._running.copy().items() if self.timeout < math.inf else ():
@@ -246,7 +257,7 @@ class Worker(Generic[L]):
         return pause
 
     def fail(self, error: BaseException) -> None:
-        """Take no more jobs; `work` raises `error` once the present ones have ended."""
+        """Take no more jobs; `work` raises `error` once the running handlers have ended."""
         self.error = self.error or error
         self.wake.set()
 
@@ -259,7 +270,11 @@ class Worker(Generic[L]):
         self.wake.set()
 
     def may_return(self) -> bool:
-        """Whether `work` may return; if no server responds, `run` finishes in the background."""
+        """Whether `work` may return to the program.
+
+        It may once `Worker.run` has ended. If a worker is interrupted, or is stopped and has no
+        jobs, `work` waits only briefly for that, and `run` then finishes in the background.
+        """
         if self._is_over:
             return True
         if self._goes_on():
@@ -361,7 +376,7 @@ class Worker(Generic[L]):
         return self.slots - len(self.held) + len(self._finished)
 
     def _stay_registered(self) -> Plan[None]:
-        """Make sure that the worker has its key and lease; use a new ID if the lease is lost.
+        """Make sure that the worker has its key and lease; if the lease is lost, make new ones.
 
         Periodically, and after a failed request, also give back the jobs that the store lists as
         this worker's but that no slot has.
@@ -476,7 +491,7 @@ class Worker(Generic[L]):
             yield Await(self.wake, until)
 
     def _back_off(self, seconds: float) -> Plan[None]:
-        """Sleep after a failure; wake early if the worker is stopped and no handler is running."""
+        """Sleep after a failed request; wake early if the worker is ending and no handler runs."""
         self._search.stop_watching()
         until = self._clock() + seconds
         with contextlib.suppress(TimeoutError):

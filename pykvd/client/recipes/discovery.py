@@ -1,4 +1,4 @@
-"""Finds queues and schedules by reading the names of all keys, since nothing lists them."""
+"""Finds queues and schedules by scanning all keys, since the store keeps no list of them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PAGE: Final = 5000
 
 
 class Found(NamedTuple):
-    """The keys or names that a search has found."""
+    """What a search has found: keys, or the names of queues or schedules."""
 
     names: set[bytes]
     revision: int
@@ -30,7 +30,7 @@ class Found(NamedTuple):
 
 
 def find_keys(engine: Engine, prefix: bytes, pattern: re.Pattern[bytes], since: int) -> Plan[Found]:
-    """Find the keys with a prefix that contain `pattern`, and were put after the revision `since`.
+    """Find the keys under `prefix` that match `pattern` and were put after the revision `since`.
 
     A queue may have millions of keys, so when a page ends inside a queue, the rest of that queue is
     skipped.

@@ -49,7 +49,7 @@ KEY_OVERHEAD: Final = 200
 LARGEST_PAGE: Final = 10_000
 #: Seconds between attempts after a failure that will last, such as a missing permission.
 REFUSED_PAUSE: Final = 5.0
-#: Seconds that a mirror in a forked child waits before it connects, unless the child needs it
+#: Seconds that a mirror in a forked child waits before it connects, unless the child calls `wait`
 #: sooner. A child that becomes a daemon closes all descriptors right after the fork; a socket
 #: opened before that would be closed under the mirror, and its number reused for a file.
 FORK_PAUSE: Final = 2.0
@@ -114,7 +114,8 @@ class Replica(Generic[V]):
         #: If the hook's plan (see `core.steps`) raises EtcdError, the mirror loads its prefix
         #: again.
         self.after_changes: Callable[[], Plan[None]] | None = None
-        #: How often the prefix was read whole; the changes before each such load are unknown.
+        #: How often the mirror has read its whole prefix. Each such read shows only the latest
+        #: values, so the mirror may have missed values that the keys had before it.
         self.loads = 0
         self._max_bytes = arguments.integer("max_bytes", max_bytes, 1)
         #: The mirrored values by key. A deleted key is first set to `_ABSENT` and then removed, so

@@ -73,9 +73,9 @@ def is_kept(lease: KeptLease) -> bool:
 class Session(Generic[L]):
     """Grants, renews and revokes the lease of one user of a lock, election or other recipe.
 
-    From before `begin_with` asks for a lease until the servers confirm its end, either `lease` has
-    that lease or `_owed` has a function that revokes it. So `give_up` can revoke the lease, at
-    whichever line an interrupt such as Ctrl-C arrived.
+    Ctrl-C may stop a method at any line, and `give_up` must still be able to revoke the lease. So
+    from before `begin_with` requests a lease until the servers confirm its revocation, either
+    `lease` has that lease or `_owed` has a function that revokes it.
     """
 
     def __init__(
@@ -97,9 +97,9 @@ class Session(Generic[L]):
         self.ends_with_key = False
         """Whether servers end our own lease when the recipe's key is deleted."""
         self._owed: Revocation | None = None
-        """Revokes a lease that is no longer used, or whose grant has not been confirmed."""
+        """A function that revokes the lease, if that is no longer used or its grant unconfirmed."""
         self._left: L | None = None
-        """The lease whose renewal `_leave` is stopping; if interrupted, `give_up` finishes that."""
+        """The lease that `_leave` is ceasing to renew; after Ctrl-C there, `give_up` does it."""
 
     @property
     def inherited(self) -> bool:
@@ -147,8 +147,9 @@ class Session(Generic[L]):
 
         Returns None if the Txn ran no operation, or the lease has already expired. Raises
         Unimplemented if the servers cannot grant a lease in a Txn. After any other failure the
-        lease may exist, so the caller must call `give_up`. A caller that passes `send`, which
-        replaces `expiring.write_with_leases`, must instead undo the write itself.
+        lease may exist, so the caller must call `give_up`. If the caller passes `send`, that
+        function sends the Txn in place of `expiring.write_with_leases`, and after a failure the
+        caller must undo the write itself.
         """
         engine = self.engine
         self.granted_at = self.engine.clock()
@@ -217,7 +218,7 @@ class Session(Generic[L]):
         except GeneratorExit:
             raise
         except BaseException as failure:
-            # After a timeout or an interrupt the lease may still exist, so keep trying to revoke.
+            # After a timeout or Ctrl-C the lease may still exist, so keep trying to revoke it.
             if not (isinstance(failure, errors.LeaseNotFound) or was_refused(failure)):
                 yield from undo(self.engine, revoke, failure)
             self._owed = None

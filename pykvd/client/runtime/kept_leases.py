@@ -31,8 +31,8 @@ _requests: Final[WeakValues[int, set[int]]] = WeakValues()
 def requesting() -> Iterator[Callable[[int], None]]:
     """Count leases as kept alive while the block requests them and hands them to a keeper.
 
-    Yields a function that takes the id of each such lease. Without this record, `kept_leases` would
-    miss a lease that the server has granted but the keeper does not have yet.
+    Yields a function that takes the id of each such lease. Otherwise `kept_leases` would miss a
+    lease that the server has granted but no keeper has yet, and `advance` could let it expire.
     """
     lease_ids: set[int] = set()
     _requests[id(lease_ids)] = lease_ids

@@ -1,4 +1,4 @@
-"""Keeps the calls of a signal handler apart from the call that the handler has interrupted.
+"""Lets a signal handler use the client while another call of the client is under way in its thread.
 
 Until the handler returns, the interrupted call may hold a connection's lock, or be the reader of a
 shared socket or watch stream. A call in the handler that waited for those would deadlock. So calls
@@ -22,7 +22,7 @@ depth: Final = ContextVar("pykvd_depth", default=0)
 
 
 def deeper(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
-    """Call `function`; any call of the client that begins meanwhile has the next depth."""
+    """Call `function` with `depth` raised by one, for a signal handler that may interrupt it."""
     before = depth.get()
     try:
         depth.set(before + 1)

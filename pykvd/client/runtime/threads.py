@@ -30,7 +30,7 @@ SPARE = 0.02
 """Seconds that a thread waits for another `Job` after finishing one, so that a loop reuses it."""
 
 EXIT_WAIT = 0.5
-"""The most seconds that Python's exit waits for started threads to begin."""
+"""The most seconds to wait, when Python exits, for started threads that have not run yet."""
 
 #: The `Job` objects whose OS thread is started but has not run yet. The key is the job's `id()`,
 #: and the value is the ID of the process that started it, since a forked child lacks that thread.
@@ -49,8 +49,8 @@ def under_eventlet() -> bool:
 
 def _under_gevent() -> bool:
     has_patched = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
-    # gevent patches `_thread` well before `select`. A real thread that started another one in
-    # between would get a greenlet, which dies with that thread.
+    # Check `_thread` too, which gevent patches well before `select`. Between the two patches, an OS
+    # thread that starts a thread would get a greenlet instead, which dies with that OS thread.
     return bool(has_patched and (has_patched("select") or has_patched("_thread")))
 
 

@@ -28,7 +28,7 @@ class Timer:
     """Calls each added function after one to two ticks, unless it is cancelled first.
 
     Adding or cancelling a call takes no lock and wakes no thread. So it costs no context switch,
-    and may be interrupted anywhere.
+    and Ctrl-C in the middle of it cannot leave a lock held.
     """
 
     def __init__(self, ended: threading.Event) -> None:
@@ -41,8 +41,8 @@ class Timer:
 
     def add(self, call: Callable[[], None]) -> Callable[[], object]:
         """Schedule `call`, and return a function that cancels it."""
-        # Use a separate key, so that the returned function does not refer to `call`. The owner of
-        # `call` keeps that function, which would make a reference cycle.
+        # Do not use `call` itself as the dict key, or the returned function would refer to it. The
+        # object to which `call` is bound stores that function, so they would form a cycle.
         key = object()
         self._calls[key] = call
         self._was_used = True
@@ -53,7 +53,8 @@ class Timer:
         return partial(self._calls.pop, key, None)
 
     def _run(self) -> None:
-        # Check again after releasing `_running`: `add` starts no thread while it is held.
+        # Look for work again after releasing `_running`. `add` starts no thread while that lock is
+        # held, so a function added just before the release would otherwise never be called.
         while self._has_work() and self._running.acquire(blocking=False):
             try:
                 self._tick_while_used()

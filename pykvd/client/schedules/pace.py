@@ -28,7 +28,7 @@ class _Stopped(BaseException):
 
 
 class Pace:
-    """Sleeps and backs off for one call of `schedule`; `what` names the schedule in the log."""
+    """The sleeps and retry delays of one `schedule` call; `what` names the schedule in the log."""
 
     def __init__(self, engine: Engine, what: str, stop: Signal | None) -> None:
         if stop is not None and not hasattr(stop, "is_set"):
@@ -61,7 +61,11 @@ class Pace:
         yield from self.sleep(self._backoff)
 
     def unless_stopped(self, plan: Plan[T]) -> Plan[T | None]:
-        """Run `plan`, but abort it and return None if it starts to wait after `stop` is set."""
+        """Run `plan`, but abort it and return None if it starts to wait after `stop` is set.
+
+        A plan is a generator that yields I/O steps (see `core.steps`). Steps that only send a
+        request do not count as waiting.
+        """
         has_stopped = False
         try:
             step = next(plan)

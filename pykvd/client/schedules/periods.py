@@ -37,13 +37,13 @@ class Periods:
     def __init__(self, when: Duration | str, tz: tzinfo) -> None:
         self.tz = _checked_zone(tz)
         self.zone = _name_of(self.tz)
-        """The name of the time zone, which is the same in every process."""
+        """The time zone's name, chosen so that all processes store the same text for one zone."""
         self.is_cron = isinstance(when, str)
         self._when = _cron_expression(when) if isinstance(when, str) else _length(when)
 
     @property
     def expression(self) -> str:
-        """The five fields of the cron expression, or a length as in `every 1h`."""
+        """The schedule as text: a five-field cron expression, or a period length as `every 1h`."""
         if isinstance(self._when, str):
             return self._when
         return f"every {format_as_typed(from_timedelta(self._when))}"
@@ -53,8 +53,8 @@ class Periods:
         if isinstance(self._when, timedelta):
             start = now - (now - EPOCH) % self._when
             return start, start + self._when
-        # In the hour that repeats when daylight saving ends, the backward search can miss the
-        # latest start. So search forwards again from the start that it finds.
+        # In the hour that repeats when daylight saving ends, cronsim's backward search can skip the
+        # last scheduled time before `now`. So search forwards from the time that it finds.
         for start in self._starts(self._when, now, reverse=True):
             if start <= now:
                 latest = start
@@ -130,7 +130,7 @@ def _checked_zone(tz: object) -> tzinfo:
 def _name_of(tz: tzinfo) -> str:
     if isinstance(key := getattr(tz, "key", None), str) and key:  # the name of a ZoneInfo
         return key
-    # The name must be equal in all processes, but `str(tz)` may contain a path or a memory address.
-    # So name the zone by its UTC offsets in January and July.
+    # All processes of a schedule must get the same name for this zone, but `str(tz)` may contain a
+    # path or a memory address. So name the zone by its UTC offsets in January and July.
     offsets = (datetime(2025, month, 1, tzinfo=tz).utcoffset() for month in (1, 7))
     return "/".join(dict.fromkeys(str(timezone(each or timedelta())) for each in offsets))

@@ -54,7 +54,7 @@ class Run:
     started: datetime | None = None
     """When the function was called; None in a record written by pykvd 0.15.0."""
     seconds: float | None = None
-    """How long the function took; None if it has not reported its end."""
+    """How long the function took; None if its process has stored no duration, as after a crash."""
     error: str | None = None
 
 
@@ -65,7 +65,8 @@ class Record:
     period: datetime
     """The latest period that has had a successful run, or was skipped. It never decreases.
 
-    A period is skipped if a new cron expression is first stored during it.
+    When a process starts with a new or changed cron expression, it skips the period that is under
+    way, so that the function first runs at the expression's next scheduled time.
     """
     host: str
     """The host of the process that set `period`; `pid` is its process ID."""
@@ -83,7 +84,7 @@ class Attempt:
 
     run: Run
     count: int
-    """The attempts at this period, including this one."""
+    """How many runs all processes have begun for this period, including this one."""
     pause: float
     """The latest delay before a retry in this period, in seconds; 0 until an attempt has raised."""
     retry_at: datetime
@@ -96,7 +97,7 @@ class Attempt:
 
     @property
     def failed_run(self) -> Run:
-        """The attempt's run, with the error `NO_REPORT` if the run has not stored an error."""
+        """The attempt's run as a failure; if it has stored no error, it gets `NO_REPORT` as one."""
         return self.run if self.run.error else replace(self.run, error=NO_REPORT)
 
 
@@ -112,7 +113,7 @@ class State:
 
     @property
     def exists(self) -> bool:
-        """Whether the schedule has any key."""
+        """Whether the schedule has a stored record or attempt, or its lock is held."""
         return bool(self.record or self.attempt or self.is_locked)
 
 
@@ -131,7 +132,7 @@ class Keys:
         return self.state_of(done.responses)
 
     def reads(self) -> list[Operation]:
-        """The operations whose responses `state_of` takes."""
+        """Return the Txn operations that read the keys; `state_of` decodes their responses."""
         return [get(self.record), get(self.attempt), get(self.lock + b"/", prefix=True, limit=1)]
 
     def state_of(self, responses: Sequence[object]) -> State:
@@ -148,9 +149,9 @@ class Keys:
             record_pair.mod_revision if record_pair else 0,
             attempt,
             attempt_pair.mod_revision if attempt_pair else 0,
-            # A lock key without a lease, which an import can leave, never expires. Count the lock
-            # as free, or the schedule would wait for ever. Acquiring the lock then checks whether
-            # that key has a live holder (see `locks.line`).
+            # A lock key without a lease, as `pykvctl import` can write, never expires. Count the
+            # lock as free, or the schedule would wait for ever. This is safe: a run must still
+            # acquire the lock, which checks whether that key's holder is alive (`locks.line`).
             is_locked=bool(holder and holder.lease),
         )
 

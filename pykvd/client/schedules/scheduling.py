@@ -51,11 +51,14 @@ TTL: Final = 20
 STANDBY_POLL: Final = 1.0
 """Seconds between two checks whether another process is still running the function."""
 IDLE_POLL: Final = 60.0
-"""The longest sleep in seconds, since the clock may be set or the keys changed meanwhile."""
+"""The most seconds of sleep before the time and the schedule's keys are read again.
+
+Someone may set this host's clock or change those keys during the sleep.
+"""
 FIRST_PAUSE: Final = 10.0
 """Seconds before the first retry of a failed run; capped at a tenth of the period's length."""
 SKEW: Final = timedelta(minutes=1)
-"""A stored period further ahead of this host's clock than this is reported as clock skew."""
+"""A stored period that starts more than this far in the future blocks runs, and is logged."""
 
 
 def _now() -> datetime:
@@ -85,11 +88,11 @@ class Schedule(Generic[L]):
         self._first, self._first_end = periods.around(_now())
         self._has_started = False
         self._passes_first = False
-        """Whether this call skips the period `_first`, as it does after a new cron expression."""
+        """Whether to skip the period that starts at `_first`, as with a new cron expression."""
         self._reported_loss: Run | None = None
-        """The latest run that this call has logged as lost, so that it is logged only once."""
+        """The latest run logged as having ended without storing an outcome; it is logged once."""
         self._attempt: Attempt
-        """The attempt of this process, from `begin` to `end`."""
+        """The attempt that this process is running; valid from `begin` until `end`."""
         self._began = 0.0
 
     @property
@@ -98,17 +101,21 @@ class Schedule(Generic[L]):
         return self._lock.acquired
 
     def abandon(self) -> Plan[None]:
-        """Give up the lock without recording a run."""
+        """Release the schedule's lock, if this process has it, without storing a run's outcome."""
         return self._lock.abandon()
 
     def held(self) -> Condition:
-        """A condition that holds while the present run has the lock."""
+        """A comparison for a Txn, true only while the present run still has the schedule's lock."""
         return self._lock.held()
 
     # Before a run
 
     def begin(self) -> Plan[datetime | None]:
-        """Take the lock and return the period if one is due; else wait a while, and return None."""
+        """If a run is due, take the schedule's lock, store the attempt, return the period's start.
+
+        Returns None if this process is not to call the function now, usually after a sleep. The
+        caller then calls `begin` again.
+        """
         try:
             attempt = yield from self.pace.unless_stopped(self._win_attempt())
         except errors.EtcdError as error:
@@ -139,12 +146,12 @@ class Schedule(Generic[L]):
             end = self._periods.around(now)[1]
             yield from self.pace.sleep(min((end - now).total_seconds(), STANDBY_POLL))
             return None
-        state = yield from self._keys.read(self._engine)  # another process may have run meanwhile
+        state = yield from self._keys.read(self._engine)  # another process may just have had a run
         now = _now()
         return self._new_attempt(state.attempt, now) if self._next_run(state, now) <= now else None
 
     def _start(self, state: State) -> Plan[State]:
-        """Store this call's expression unless the record has it, and log the next run."""
+        """Store this call's expression in the record if it differs; log when the next run is."""
         is_new = False
         while record := self._with_expression(state):
             is_new = self._is_new(state.record)
@@ -175,7 +182,7 @@ class Schedule(Generic[L]):
         return record is None or (record.expression, record.zone) not in {ours, (None, None)}
 
     def _is_passed(self, record: Record | None) -> bool:
-        """Whether this is a cron schedule whose first period here has already run or been skipped.
+        """Whether this is a cron schedule, and the record has `_first` as succeeded or skipped.
 
         `_first` is the start of the period in which this call of `schedule` began.
         """
@@ -193,7 +200,7 @@ class Schedule(Generic[L]):
         return self._labelled(record, self._first if is_due else self._first_end)
 
     def _next_run(self, state: State, now: datetime) -> datetime:
-        """Return when this call may run next; a time up to `now` means at once."""
+        """Return when this process may next call the function; a time up to `now` means at once."""
         period, end = self._periods.around(now)
         is_passed = self._passes_first and period <= self._first
         if is_passed or _has_run(state.record, period) or self._key_of_future(state, now):
@@ -201,7 +208,8 @@ class Schedule(Generic[L]):
         attempt = state.attempt
         if attempt is None or attempt.run.period < period:
             return period
-        # An attempt at a later period comes from another expression, or from a clock that is ahead.
+        # Skip this period if its attempts are used up. Also skip it if the stored attempt is for a
+        # later period: its process has another expression, or a clock that is ahead.
         if attempt.run.period > period or self._is_last(attempt.count):
             return end
         return min(attempt.retry_at, end)
@@ -210,7 +218,7 @@ class Schedule(Generic[L]):
         return self._limit is not None and count >= self._limit
 
     def _key_of_future(self, state: State, now: datetime) -> tuple[bytes, datetime] | None:
-        """Return a key whose period lies far ahead of this host's clock, and that period."""
+        """Return the record's or attempt's key and period, if that is over `SKEW` after `now`."""
         if state.record and state.record.period - now > SKEW:
             return self._keys.record, state.record.period
         if state.attempt and state.attempt.run.period - now > SKEW:
@@ -257,7 +265,11 @@ class Schedule(Generic[L]):
     # After a run
 
     def end(self, failure: BaseException | None) -> Plan[None]:
-        """Store the run's outcome and release the lock; after an interrupt, store nothing."""
+        """Store the run's outcome and release the schedule's lock.
+
+        `failure` is what the function has raised, if anything. If that is no `Exception`, as with
+        Ctrl-C or a task's cancellation, no outcome is stored.
+        """
         run = replace(self._attempt.run, seconds=round(self._engine.clock() - self._began, 3))
         if failure is None:
             if not (yield from self._through_outages(lambda: self._record_success(run))):
@@ -339,13 +351,13 @@ class Schedule(Generic[L]):
         return Record(period, socket.gethostname(), os.getpid(), run, None, None, None)
 
     def _labelled(self, record: Record, next_run: datetime) -> Record:
-        """Return the record with this call's expression."""
+        """Return a copy of the record with this call's expression and time zone, and `next_run`."""
         periods = self._periods
         next_run = self._local(next_run)
         return replace(record, expression=periods.expression, zone=periods.zone, next_run=next_run)
 
     def _local(self, moment: datetime) -> datetime:
-        """Return a moment in local time with a fixed offset instead of the zone.
+        """Return a moment in the schedule's time zone, but with a fixed UTC offset as its tzinfo.
 
         Python compares two times of one ZoneInfo by the wall clock, which repeats an hour a year.
         """

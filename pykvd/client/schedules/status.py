@@ -32,16 +32,16 @@ class ScheduleStatus:
 
     name: bytes
     expression: str | None = None
-    """The five fields of a cron expression, or a length as in `every 1h`."""
+    """A five-field cron expression, or the length of a period, as in `every 1h`."""
     zone: str | None = None
     last_run: Run | None = None
     """The latest run that has ended, with or without an error."""
     last_success: Run | None = None
     running: bool = False
     current_run: Run | None = None
-    """The run that is under way, if its process has described it."""
+    """The run that is under way; None also if its process has not written `last-attempt`."""
     attempts: int = 0
-    """The attempts at the latest period, while none of them has succeeded."""
+    """How many runs were begun for the period last tried; 0 once one of them has succeeded."""
     next_run: datetime | None = None
     """When the next period or retry is due; in the past if no process has started that run."""
 
@@ -57,19 +57,22 @@ def schedule_status(engine: Engine, name: Data) -> Plan[ScheduleStatus | None]:
 
 
 def list_schedules(engine: Engine, prefix: bytes = b"") -> Plan[list[ScheduleStatus]]:
-    """Describe the schedules below `prefix`, by name. Reads the names of all keys below it."""
+    """Describe the schedules below `prefix`, sorted by name; this lists all keys below it."""
     found = yield from find_schedules(engine, prefix)
     return (yield from describe_schedules(engine, sorted(found.names)))
 
 
 def find_schedules(engine: Engine, prefix: bytes, since: int = 0) -> Plan[Found]:
-    """Find possible names of schedules, from the keys that were put after the revision `since`."""
+    """Find each NAME whose `NAME/last-run` or `NAME/last-attempt` was put after revision `since`.
+
+    Values are not read, so a result may be another program's key instead of a schedule.
+    """
     keys, revision = yield from find_keys(engine, prefix, _ENDING, since)
     return Found({key.rpartition(b"/")[0] for key in keys}, revision)
 
 
 def describe_schedules(engine: Engine, names: list[bytes]) -> Plan[list[ScheduleStatus]]:
-    """Describe the schedules with these names, in few requests; omit names that have none."""
+    """Describe the schedules with these names, in few requests; omit names of no schedule."""
     # `Keys` removes one final slash from a name. Append one, so that a name which itself ends with
     # a slash is not shortened.
     wanted = [Keys(name + b"/") for name in names]

@@ -140,9 +140,9 @@ def write_pairs(
 ) -> Plan[None]:
     """Have `send` write the pairs in order, in as few Txns as the servers allow.
 
-    Each `width` pairs are one item, which is never split. An error lists the items that are
-    written, and those that may be, by their first keys. Raises ValueError, which names the argument
-    `field`, if a pair is too large for any request.
+    Each run of `width` pairs is one item, whose pairs always go into the same Txn. If a Txn fails,
+    the EtcdError lists the first key of each item that was written, and of each that may have been.
+    Raises ValueError, which names the argument `field`, if a pair is too large for any request.
     """
     sizes = _checked_sizes(engine, field, pairs)
     if width > 1:

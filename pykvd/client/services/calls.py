@@ -118,7 +118,7 @@ class Scan:
         """The revision that the first page was read at, unless the caller chose it."""
         self.done = False
         self.count = 0
-        """The latest response's count: the keys of its page and all later keys in the range."""
+        """The number of keys from the start of the latest page to the end of the range."""
 
     def page(self) -> Plan[list[KeyValue]]:
         """Read the next page, and set `done` after the last one."""

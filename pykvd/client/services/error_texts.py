@@ -14,15 +14,15 @@ _SECRET_OF_URL: Final = re.compile(r"""(?<=://)[^\s/]+(?=@)|(?P<name>[?&][\w.-]+
 
 
 def error_text(failure: BaseException) -> str:
-    """Return the type and the message of an exception, and of those in its group.
+    """Return an exception's type and message; for an ExceptionGroup, also those of its members.
 
-    The secrets of URLs are left out.
+    In URLs, the user, the password and the query's values are replaced by `***`.
     """
     return without_secrets(_summary(failure))[:ERROR_MAX]
 
 
 def without_secrets(text: str) -> str:
-    """Hide the credentials and the parameters of the URLs in a text."""
+    """Replace the user, the password and the query's values of each URL in a text by `***`."""
     return _SECRET_OF_URL.sub(r"\g<name>***", text)
 
 

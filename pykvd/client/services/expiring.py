@@ -98,7 +98,7 @@ def write_with_leases(
     """Send a Txn that also grants the lease in `fields`; raises Unimplemented at etcd.
 
     Before the Txn is sent, `owe` is called with a function that revokes the lease, and again
-    whenever that function changes. So the caller can undo the write after a failure or an interrupt
+    whenever that function changes. So the caller can undo the write after an error, or after Ctrl-C
     at any line. While the Txn's outcome is unknown, the revocation is sent under the Txn's writer
     id (see `core.identity`) with a later sequence number. The servers then refuse the Txn if it
     arrives after the revocation.

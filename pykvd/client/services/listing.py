@@ -8,11 +8,11 @@ from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 from pykvd.pb import rpc_pb2 as rpc
 
 PAGE: Final = 1000
-"""The most keys that one request reads; one page can cover many children with few keys."""
+"""The most keys that one request reads; small subfolders are thus listed many at a time."""
 SHORT_PAGE: Final = 16
-"""The page size after a listed name that has `PAGE` or more keys below it.
+"""The page size after a subfolder that has `PAGE` or more keys.
 
-The next name probably has as many, and one key is enough to list it.
+The next subfolder probably has as many, and reading one of its keys is enough to learn its name.
 """
 
 
@@ -35,7 +35,7 @@ class Listing:
         )
         """The request for the next page."""
         self._left = 0
-        """The previous response's count: the keys of its page and all later keys in the range."""
+        """The number of keys from the start of the previous page to the end of the range."""
 
     def add(self, keys: list[bytes], count: int) -> None:
         """Take a response's keys and count, and make `request` begin after the last child."""
@@ -45,10 +45,10 @@ class Listing:
         found = list(dict.fromkeys(key[: end or None] for key, end in zip(keys, ends, strict=True)))
         self.children += found
         self.request.key = prefix_end(found[-1]) if ends[-1] else found[-1] + b"\0"
-        # Use short pages while the children have many keys. A short page cannot show how many keys
-        # its child has, so judge by the previous child. `count` is the number of keys from a page's
-        # start to the end of the range, so its drop since the previous response is the number of
-        # keys under the previous page's children.
+        # Use short pages while each child (subfolder) has many keys, since one key is enough to
+        # list it. A short page cannot show how many keys its child has, so judge by the previous
+        # child. `count` is the number of keys from a page's start to the end of the range, so its
+        # drop since the previous response is the number of keys under the previous page's children.
         passed, self._left = self._left - count, count
         has_large_children = len(found) == 1 and max(len(keys), passed) >= PAGE
         self.request.limit = SHORT_PAGE if has_large_children else PAGE

@@ -3,8 +3,9 @@
 A *recipe* is a lock, election, barrier or queue. A queue has its keys under `NAME#/`: `job/ID` has
 a job's payload, `run/` the jobs that workers are running, and `worker/` one key for each worker
 (see `client.queues.layout`). Releases up to 0.15.0 stored *items* under `NAME/` instead, and kept
-their claims, delays and counters in *bookkeeping* keys. Those lie below the client's namespace, so
-`__claims/` and `__delays/` may be anywhere in a key.
+their claims, delays and counters in *bookkeeping* keys. Those begin with `__claims/` or
+`__delays/`, for example, but a client's namespace is put in front, so that text may be anywhere in
+a stored key.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ _QUEUE_KEY: Final = re.compile(
 
 
 class QueuePlace(NamedTuple):
-    """Where a key lies in a queue."""
+    """The parts of a queue's key: the queue's name, the folder, and the job's or worker's ID."""
 
     queue: bytes
     folder: bytes
@@ -60,7 +61,7 @@ class QueuePlace(NamedTuple):
 
 
 def queue_place(key: bytes) -> QueuePlace | None:
-    """Return where a key lies in a queue; None if it is no queue's key."""
+    """Split a key under `NAME#/` into its parts; None if it is no queue's key."""
     found = _QUEUE_KEY.fullmatch(key) if FOLDER in key else None
     return found and QueuePlace(found["queue"], found["folder"] or b"name", found["id"] or b"")
 
@@ -88,8 +89,9 @@ def without_queue_work(deleted: list[KeyValue], written: list[bytes]) -> list[Ke
         ids.setdefault(place.queue, {}).setdefault(place.folder, set()).add(place.id)
     for queue, found in ids.items():
         jobs = found.get(b"job", set())
-        # The end of a `Queue.claim` block deletes one job together with its worker's key. No worker
-        # deletes its key together with several jobs, so then a user has deleted the prefix.
+        # The end of a `Queue.claim` block deletes one job together with its `worker/` key. But no
+        # worker deletes that key together with several jobs: such a revision is a user's deletion
+        # of the whole prefix, not routine work.
         is_worker = len(jobs) <= 1 or b"worker" not in found
         has_others = not found.keys() <= {b"job", b"run", b"name", b"worker"}
         if is_worker and not has_others and jobs and jobs == found.get(b"run"):

@@ -15,12 +15,12 @@ if TYPE_CHECKING:
 
 
 class Field(NamedTuple):
-    """One field of a model of settings."""
+    """One field of the dataclass or pydantic model that defines a program's settings."""
 
     default: object
     """The default; for a field without one, `dataclasses.MISSING` or `PydanticUndefined`."""
     path: tuple[str, ...]
-    """Where pydantic looks for the field in its input: at its alias, or else at its name."""
+    """The dict keys that lead to the field in pydantic's input: its alias, or else its name."""
     is_bytes: bool
 
 

@@ -1,8 +1,8 @@
-"""Finds the last valid settings while the stored keys are invalid.
+"""Finds the last valid settings while the stored values fail the validation of the program's model.
 
-The history has those settings only until it is compacted. So a process that knows them saves them
-in the *fallback key*, `<prefix>.last-valid-<hash of the fields' names>`, as JSON with `"format": 1`
-and the fields of `Fallback`.
+The store's earlier revisions have those settings only until they are compacted. So a process that
+knows them saves them in the *fallback key*, `<prefix>.last-valid-<hash of the fields' names>`, as
+JSON with `"format": 1` and the fields of `Fallback`.
 """
 
 from __future__ import annotations
@@ -39,8 +39,9 @@ class Fallback(NamedTuple):
     replaces: str
     """The `digest` of the invalid values that this fallback stands in for.
 
-    Processes may have different models, so those values may be valid for some. While the keys have
-    those values, such a process does not delete the fallback key, because the others still need it.
+    A process whose model accepts the stored values normally deletes the fallback key. It does not
+    while they have this digest: another process, with a stricter model, has refused these very
+    values and still needs the fallback.
     """
 
     def encoded(self) -> str:
@@ -64,7 +65,7 @@ def fallback_of(pair: KeyValue | None) -> Fallback | None:
 
 
 def fallback_name(fields: Iterable[str]) -> str:
-    """Return the fallback key of a model, without the prefix; no field can have that name."""
+    """Return the fallback key for these field names, without the prefix; it is no field's key."""
     return f"{FALLBACK}{digest(dict.fromkeys(fields, b''))}"
 
 
@@ -77,14 +78,14 @@ def digest(values: Mapping[str, bytes]) -> str:
 def read_keys(
     engine: Engine, model: SettingsModel[Any], names: list[str], revision: int, deadline: float
 ) -> Plan[dict[str, KeyValue]]:
-    """Read those of the named keys that exist at `revision`; 0 is the present."""
+    """Read the key `<prefix><name>` of each name at `revision` (0 is now); omit missing keys."""
     keys = [model.key(name) for name in names]
     found = yield from batches.read(engine, keys, revision, engine.left(deadline))
     return {name: each for name, each in zip(names, found, strict=True) if each}
 
 
 def values_of(stored: Mapping[str, KeyValue]) -> dict[str, bytes]:
-    """Return the values of keys, by their names."""
+    """Return the same mapping with each KeyValue replaced by its value."""
     return {name: each.value for name, each in stored.items()}
 
 
@@ -116,7 +117,10 @@ class HistorySearch:
                 return found or (yield from self._before_changes(first, middle - 1))
 
     def _before_changes(self, first: int, last: int) -> Plan[tuple[dict[str, bytes], int] | None]:
-        """Return the newest valid values that preceded a change in revisions `first` to `last`."""
+        """Return the newest valid values that were replaced in the revisions `first` to `last`.
+
+        The revision just before that replacement is returned with them.
+        """
         names = self._model.names
         keys = {self._model.key(name) for name in names}
         revisions: list[int] = []

@@ -62,16 +62,16 @@ class LiveSettings(Generic[M]):
         self._valid_at = 0
         """A revision at which the keys had the values in `_valid`."""
         self._complete_for_load = 0
-        """The mirror's count of `loads` when `_valid` was last known to be the newest valid state.
+        """The value of `replica.loads` when `_valid` was last known to be the newest valid values.
 
-        If `replica.loads` differs from this, the mirror has reloaded and may have missed valid
-        values.
+        If `replica.loads` has changed since, the mirror has lost its watch and read all keys again.
+        It may have missed valid values in between, so the store's history must be searched.
         """
         self._reconciled: dict[str, bytes] | None = None
         """The mirror's values when `_reconcile` last finished; it need not run again for those."""
 
     def start(self, timeout: Duration | None) -> Plan[None]:
-        """Set the first `value`, from the loaded mirror, the history or the fallback key."""
+        """Set the first `value` from the mirror, or else from old revisions or the fallback key."""
         self.error = self._take_mirrored()
         try:
             yield from self._reconcile(self._engine.deadline(timeout))
@@ -112,10 +112,14 @@ class LiveSettings(Generic[M]):
         self._valid = values
         self._valid_at = revision
 
-    # Agreeing on the last valid values
+    # Finding the last valid values, and sharing them through the fallback key
 
     def _reconcile(self, deadline: float) -> Plan[None]:
-        """If the keys are invalid, set `value` to the last valid ones; update the fallback key."""
+        """Bring `value` and the fallback key into line with the stored values.
+
+        While the stored values are invalid, `value` gets the last valid ones, and these are saved
+        in the fallback key. Once they are valid, that key is deleted (see `Fallback.replaces`).
+        """
         mirrored = self.replica.pick(self._all_names)
         has_gap = self.error is not None and self._complete_for_load != self.replica.loads
         is_involved = self.error or self._fallback in mirrored
@@ -133,7 +137,7 @@ class LiveSettings(Generic[M]):
     def _use_last_valid(
         self, stored: Mapping[str, KeyValue], deadline: float, *, search: bool
     ) -> Plan[None]:
-        if self._valid_at > self.replica.revision:  # the store was rolled back
+        if self._valid_at > self.replica.revision:  # the store's revision has gone back
             self._valid_at = 0
         oldest = 0
         fallback = fallback_of(stored.get(self._fallback))
@@ -183,7 +187,8 @@ class LiveSettings(Generic[M]):
         deadline = engine.deadline(None)
         while True:
             stored = yield from read_keys(engine, model, model.names, 0, deadline)
-            # Write only if no field has changed, since the fields were validated together.
+            # Write only if no field's key has changed since this read. The changes are validated
+            # together with the values read, and might be invalid together with newer ones.
             draft = self._unless_changed(stored, model.names)
             for name, data in model.changed(values_of(stored), changes).items():
                 draft.then(delete(model.key(name)) if data is None else put(model.key(name), data))

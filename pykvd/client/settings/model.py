@@ -29,7 +29,7 @@ _ONE_LINE: Final = re.compile(r"([^\r\n]+)\r?\n")
 
 
 class SettingsModel(Generic[M]):
-    """A dataclass or pydantic model whose fields are stored under `prefix`, by their names."""
+    """A dataclass or pydantic model whose fields are each stored in the key `<prefix><field>`."""
 
     def __init__(self, kind: type[M], prefix: bytes) -> None:
         self.prefix = prefix
@@ -48,7 +48,7 @@ class SettingsModel(Generic[M]):
         return self._parsed(stored)[0]
 
     def accepts(self, stored: Mapping[str, bytes]) -> bool:
-        """Whether stored values are valid."""
+        """Whether these stored values, keyed by field name, pass the model's validation."""
         try:
             self.parse(stored)
         except InvalidSettings:
@@ -115,7 +115,11 @@ class SettingsModel(Generic[M]):
     def changed(
         self, stored: Mapping[str, bytes], changes: Mapping[str, object]
     ) -> dict[str, bytes | None]:
-        """Return the values to store for `changes`; None deletes a key. Raises ValueError."""
+        """Encode the fields in `changes` for storing; a result of None means to delete the key.
+
+        Raises ValueError if a field is unknown or would be read back as another value, or if the
+        changes together with the `stored` values are invalid.
+        """
         if unknown := changes.keys() - self._fields.keys():
             raise ValueError(f"{min(unknown)}: the settings have no such field")
         try:

@@ -2,7 +2,8 @@
 
 A recipe's logic is a *plan*: a generator that yields I/O *steps*, such as a unary call or a wait
 (see `core.steps`). A signal handler may raise between any two instructions, so plans run in a
-helper thread, which gets no signals. After an interrupt, another thread undoes the work.
+helper thread, which gets no signals. If the handler raises in the waiting caller, as at Ctrl-C,
+another thread releases whatever the plan has acquired.
 
 Some recipes can be undone at any point just by revoking their lease (`ends_with_lease`). For those,
 the calling thread makes the unary calls itself, which is faster, until the plan has to wait.
@@ -50,8 +51,8 @@ class _Unfinished(NamedTuple):
 def _unary_calls(plan: Plan[T]) -> Plan[T | _Unfinished]:
     """Run `plan` until it ends or yields a step other than a unary call.
 
-    A failed call is thrown into `plan`. An interrupt such as Ctrl-C only closes `plan`; the caller
-    then undoes the work.
+    The error of a failed call is thrown into `plan`. Any other exception, such as Ctrl-C, only
+    closes `plan`; the caller must then release whatever the plan has acquired.
     """
     try:
         step = next(plan)
@@ -96,11 +97,12 @@ class Acquisition(BaseAcquisition[R]):
         self._guard = statement.at_end(self.abandon_later)
 
     def run(self, plan: Plan[T]) -> T:
-        """Run the I/O steps of `plan`; on Ctrl-C, give up what was acquired."""
+        """Run the I/O steps of `plan`; on Ctrl-C, release the lock or lease that it has got."""
         # If this call comes from a signal handler, the interrupted call may be the reader of the
-        # shared watch stream, and waiting for a lock on that stream would deadlock. `deeper` gives
-        # this call its own stream (see `runtime.nesting`). The runner does the same, but only for a
-        # handler that interrupts an I/O step, not for one that runs between two steps.
+        # shared watch stream. It cannot read until the handler returns, so waiting here for a watch
+        # event, such as a lock's release, would deadlock. `deeper` gives this call its own stream
+        # (see `runtime.nesting`). The runner does the same, but only for a handler that interrupts
+        # an I/O step, not for one that runs between two steps.
         if not self.has_won and is_reentrant():
             return deeper(self._run, plan)
         return self._run(plan)
@@ -116,7 +118,7 @@ class Acquisition(BaseAcquisition[R]):
                 return result
             return self._run_in_thread(plan, result.step)
         except BaseException:
-            # Any error or interrupt may have left the lease granted, and with it the lock held.
+            # After an error or Ctrl-C the lease may exist and the lock be held, so release them.
             if not self.abandoned:
                 self.abandon()
             raise

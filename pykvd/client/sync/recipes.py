@@ -1,7 +1,7 @@
 """Locks, semaphores, elections and barriers: the recipes with blocking calls.
 
-Several threads may share an object: each of their attempts to acquire it competes separately (see
-`locks.acquisitions`).
+Several threads may share one such object: each of their attempts to acquire it competes separately
+(see `locks.acquisitions`).
 """
 
 # Written by `make generate` from pykvd/client/aio/recipes.py: change that one.
@@ -73,7 +73,11 @@ class _Contest(Generic[C]):
     _block: Block
     _name: bytes
     _trusts_intact_key: bool
-    """Whether a lock that the client assumed lost counts as held if the release finds its key."""
+    """Whether to take back a suspected loss if the release finds that the holder's key exists.
+
+    The client may suspect a loss wrongly. If the key is still there, no one else has held the lock,
+    so the `with` block need not fail.
+    """
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r}>"
@@ -142,7 +146,7 @@ class _Contest(Generic[C]):
             block_ends.log(self, problem)
         except BaseException as problem:
             if block_ends.is_interrupt(type(problem)):
-                failure = problem  # so that LeaseLost does not replace the interrupt
+                failure = problem  # or LeaseLost would replace the Ctrl-C or cancellation
             _abandon(block.acquisition)
             raise
         finally:

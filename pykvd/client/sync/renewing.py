@@ -95,13 +95,14 @@ class Renewer(PerProcess):
         return not self._keeper.closed and self._keeper.wait_seconds() is not None
 
     def _run(self, job: Job[None]) -> None:
-        # Check again after releasing `_running`: `_tell` starts no thread while it is held.
+        # Look for leases again after releasing `_running`. `_tell` starts no thread while that lock
+        # is held, so a lease added just before the release would otherwise go unrenewed.
         while self._has_work() and self._running.acquire(blocking=False):
             try:
                 self._job = job
-                # Create the lock anew: if gevent has patched `threading` since the old one was
-                # made, this thread may be a greenlet, and waiting on the old lock would block all
-                # greenlets.
+                # Create the lock `_changed` anew: if gevent has patched `threading` since the old
+                # one was made, this thread may be a greenlet, and waiting on the old lock would
+                # block all greenlets.
                 self._changed = threading.Lock()
                 self._renew()
             except ClientClosed:

@@ -79,7 +79,7 @@ class Runner(PerProcess):
 
     def _begin(self) -> None:
         self._transports: dict[tuple[str, bool, int], Transport] = {}
-        """The transports, keyed by (endpoint, in a greenlet, `nesting.depth`).
+        """The transports, by endpoint, whether the caller is a greenlet, and `nesting.depth`.
 
         Greenlets and real threads cannot share a connection, nor can a signal handler and the call
         that it interrupted.

@@ -1,4 +1,4 @@
-"""The loop of `schedule` with blocking calls; `schedules.scheduling` makes its decisions."""
+"""The loop of `schedule` with blocking calls; `schedules.scheduling` decides when to run."""
 
 # Written by `make generate` from pykvd/client/aio/schedules.py: change that one.
 

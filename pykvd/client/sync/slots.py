@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from pykvd.client.sync.runner import Runner
 
 HUNG_MAX: Final = 20
-"""`work` raises once so many threads are still running after their `job_timeout`."""
+"""`work` raises RuntimeError once this many handlers are still running past their `job_timeout`."""
 
 
 def work(runner: Runner, worker: Worker[Lease], handler: Callable[[Run[Lease]], object]) -> None:
@@ -49,7 +49,8 @@ def work(runner: Runner, worker: Worker[Lease], handler: Callable[[Run[Lease]], 
             if runner.closed:
                 raise ClientClosed  # noqa: TRY301
     except BaseException as failure:
-        # If the handler has forked and this is the child, report nothing: the parent does.
+        # If the handler has forked and this is the child, only re-raise: the worker and its jobs
+        # belong to the parent.
         if not owner.inherited:
             worker.interrupt(failure)
             while not worker.may_return():
@@ -111,7 +112,11 @@ class _Slots:
         (self._bell if self._has_threads else self.callers_bell).set()
 
     def tend(self) -> None:
-        """Run a waiting job here if no slot threads are used; else check timeouts and wait."""
+        """Do one step in the thread that called `work`.
+
+        If the slots have no threads and a job is waiting, call its handler. Otherwise fail the runs
+        that exceed `job_timeout`, and wait briefly.
+        """
         if self._waiting and not self._has_threads:
             self._call(self._waiting.popleft())
         else:
@@ -151,7 +156,11 @@ class _Slots:
         self._bell.set()
 
     def _call(self, run: Run[Lease]) -> bool:
-        """Call the handler; False if the attempt has meanwhile timed out or been interrupted."""
+        """Call the handler, and pass its return value or exception to the worker.
+
+        Returns False if the worker had already failed the attempt, because it exceeded
+        `job_timeout` or because an exception such as Ctrl-C is ending `work`.
+        """
         worker = self._worker
         returned = failure = None
         if not worker.begin(run):

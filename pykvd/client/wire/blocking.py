@@ -231,9 +231,10 @@ class BlockingTransport:
 class BlockingStream:
     """A gRPC stream on a connection that threads share; see `pykvd.client.transport.Stream`.
 
-    A signal handler that used this connection while its lock is held would deadlock.
-    `nesting.deeper` gives such a handler other connections. `sync.runner` applies it to most I/O,
-    but `send`, `interrupt` and `close` are called directly, so they apply it themselves.
+    A signal handler would deadlock if it used this connection while the code that it interrupted
+    holds the connection's lock. Code that runs inside `nesting.deeper` makes such a handler use
+    other connections. `sync.runner` wraps most I/O in `deeper`, but `send`, `interrupt` and `close`
+    bypass the runner, so they call `deeper` themselves.
     """
 
     def __init__(self, connection: Connection, call: Call) -> None:

@@ -132,8 +132,9 @@ def copies(own: MemberState, reports: PeerReports) -> set[str]:
 
     A cluster X that descends from this member's cluster is a copy if a member of X has the id of a
     member that still runs in this cluster. X is also a copy if this cluster has a leader, unless X
-    claims a URL that this cluster has recorded: then X may be a successor that has yet to respond
-    there. Identities that other members report as copies count too, even this cluster's own.
+    lists one of its members at the peer URL that this cluster has for the same member id: then X
+    may be a successor that has yet to respond at that URL. Clusters that other members have told
+    this one are copies count too, even this cluster itself.
     """
     states = [own, *(each for _, each in reports.states)]
     told = {identity for each in states for identity in each.copies}

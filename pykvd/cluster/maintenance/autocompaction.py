@@ -106,8 +106,9 @@ class AutoCompactor(PeriodicTask):
     def expired(self) -> int:
         """Return the revision up to which history is older than the retention now.
 
-        A member compacts to that revision before it refuses a write for lack of space. So long
-        pauses between writes count in full towards the age here, despite `PAUSE_PART`.
+        A member compacts to that revision before it refuses a write for lack of space. Making room
+        then matters more than guarding against a jump of the clock. So a long pause between writes
+        counts in full towards the age here, and is not capped by `PAUSE_PART`.
         """
         revision = self._expired_at(self._local.machine.time_ns(), cuts_pauses=False)
         return revision if self._young_after is None else min(revision, self._young_after)
@@ -128,7 +129,7 @@ class AutoCompactor(PeriodicTask):
 
         Ages are computed for the moment `elapsed_s` seconds after the wall-clock time `time_ns`.
         With `cuts_pauses`, a long pause between writes counts only in part, since it may be a jump
-        of the clock (`PAUSE_PART`). While space is short, `cuts_pauses` is ignored.
+        of the clock (`PAUSE_PART`). While the store is short of space, pauses always count in full.
         """
         if not self._retention:
             return 0

@@ -63,7 +63,7 @@ class TableChecksums(NamedTuple):
         return cls(**{name: fields[name] for name in cls._fields})
 
     def by_table(self) -> dict[str, int]:
-        """Return the checksums without password hashes and TTLs, keyed by their names in logs."""
+        """Return the checksums that omit password hashes and TTLs, by the table names for logs."""
         return {
             "auth": self.auth_status,
             "users": self.users,

@@ -140,7 +140,7 @@ class FeatureLevel:
         return supported
 
     def _deciding(self, announced: list[Announcement | None]) -> list[Announcement | None]:
-        """Return the announcements of those members whose releases must support a higher level.
+        """Select the announcements of the members that must support a level before it is adopted.
 
         These are normally all members; None stands for one that is not connected. But a restored
         cluster must jump to a higher revision before its first write, which needs a high level, and
@@ -167,9 +167,9 @@ class FeatureLevel:
         if raft.role is not Role.LEADER or raft.status().changing:
             return
         if disputed is None and state.level == Level.V0_6 and len(self._members) > 1:
-            # Before it leaves this level, the cluster must find the leases in which its members
-            # differ (`lease_comparison.py`). That asks every member, so wait until all are
-            # connected.
+            # Before the cluster rises above level V0_6, the leader must find the leases in which
+            # members differ (`lease_comparison.py`). It has to ask every member for that, so wait
+            # until all are connected.
             if all(announced):
                 self.comparison.start()
             return

@@ -44,9 +44,9 @@ class Publisher:
     async def offer_identity(self) -> None:
         """Propose a random identity for the cluster, which only a new cluster adopts.
 
-        In a restored cluster, the same command makes the store jump past all revisions that the old
-        cluster may have given out (`apply/recoveries.py`). While the command is in flight, the
-        leader raises the cluster's feature level if it can.
+        In a restored cluster, the command that proposes the identity also makes the store jump past
+        all revisions that the old cluster may have given out (`apply/recoveries.py`). While the
+        command is in flight, the leader raises the cluster's feature level if it can.
         """
         is_settled = self._local.identity and self._local.level >= HIGHEST
         if is_settled and not self._recoveries.is_just_restored:

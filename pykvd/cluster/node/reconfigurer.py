@@ -1,9 +1,9 @@
 """Membership changes: proposes them one at a time, applies them, and updates the connections.
 
-If a change is no longer possible when it is applied, all members replace it with an empty one. A
-removed leader leads until a majority knows of its removal. If it loses the lead before that, the
-others may need its vote. So it keeps running until a member that knows of the removal refuses its
-connection.
+If a committed change is no longer valid when it is applied, all members apply a change that does
+nothing instead. A removed leader leads until a majority knows of its removal. If it loses the
+leadership before that, the others may need its vote to elect a leader. So it keeps running until a
+member that knows of the removal refuses its connection.
 """
 
 import asyncio

@@ -10,8 +10,8 @@ Invariants:
 - A write is admitted only below the quota, or within the spare room if it serves to free space.
   Writes in flight are not counted yet, so the store may end somewhat above either limit.
 - The spare room begins at the quota or, if higher, at `_full_at`, the size that the store had at
-  the alarm. `_full_at` rises only while `_is_filling`, which lasts from a moment below the quota
-  until the next alarm. So using the spare room never makes more of it.
+  the alarm. `_full_at` rises only while `_is_filling`, which is true from when the store is below
+  the quota until the next alarm. So writes into the spare room cannot move that room upwards.
 - `_waiting`, the bytes of the writes that wait in `make_room`, exceeds WAITING_BYTES_MAX by one
   write at most.
 """
@@ -67,7 +67,7 @@ _log = get_logger("quota")
 
 
 class Space(PeriodicTask):
-    """Enforces the backend quota on this member's store, and runs the periodic checks of space.
+    """Enforces the backend quota on this member's store, and checks the store's size regularly.
 
     `quota` is in bytes; 0 or less means no limit. A write that serves to free space may use `spare`
     room above the quota (`WriteRequest.spare_room`).
@@ -205,8 +205,9 @@ class Space(PeriodicTask):
         """
         self._note_use()
         # The spare room is counted from the store's size at the alarm NOSPACE. With
-        # --early-compaction, the store drops history instead and may never raise that alarm. So fix
-        # the starting size here, or it would rise with each write into the spare room.
+        # --early-compaction, the store drops history instead and may never raise that alarm. So
+        # freeze that starting size here, by clearing `_is_filling`. Otherwise each write into the
+        # spare room would raise it, and so make room for the next.
         if self._freeing.compacts_early:
             self._is_filling = False
 

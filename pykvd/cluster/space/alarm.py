@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from pykvd.cluster.space.usage import Usage
     from pykvd.store.apply.applier import Applier
 
-#: The peer call by which a member with free space asks the leader to lift its alarm.
+#: The peer call by which a member that has room again asks the leader to lift that member's alarm.
 DISARM = "disarm"
 
 _log = get_logger("quota")
@@ -62,7 +62,7 @@ class SpaceAlarm:
         peers.serve(DISARM, self._disarm)
 
     def start(self) -> None:
-        """Adopt an alarm that was raised before a restart; call after the node has started."""
+        """Allow lifting this member's alarm from before a restart; call once the node runs."""
         if self.is_active():
             # The store's size at that alarm is unknown. With infinity, any size counts as smaller,
             # so the alarm can be lifted once the store is clearly below the quota.
@@ -77,14 +77,14 @@ class SpaceAlarm:
 
         There is room if the file is clearly below the quota, and smaller than at the alarm. So if
         one large request has raised the alarm while the file was small, the alarm stays until the
-        file shrinks. For an alarm that only a client has raised, `_raised_at` is 0, and the result
-        is False.
+        file shrinks. If a client has raised the alarm through the API, and this member never did,
+        `_raised_at` is 0 and the result is False.
         """
         usage = self._usage
         return usage.size < min(self._raised_at, SHORT * usage.limit) and self.is_active()
 
     def activate(self) -> None:
-        """Propose this member's alarm, unless it is active."""
+        """Raise the alarm NOSPACE for this member through Raft, unless it is active already."""
         if self.is_active():
             return
         self._raised_at = self._usage.size

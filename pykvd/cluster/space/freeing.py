@@ -123,7 +123,7 @@ class Freeing:
         return self._is_sweeping() or self._may_compact(self._expired())
 
     async def compact_for(self, cost: int) -> None:
-        """Compact expired history, and with early compaction more, until `cost` bytes fit.
+        """Compact expired history, with --early-compaction also younger, until `cost` bytes fit.
 
         Other writes wait meanwhile, so that they do not take the room that is made.
         """
@@ -143,7 +143,7 @@ class Freeing:
                 self.holds_writes = False
 
     def is_crowded(self) -> bool:
-        """Return whether an early compaction is due, so that no write has to wait for one."""
+        """Return whether the store is so full that it should compact early, before writes stall."""
         used = self._backend.size_in_use
         self._compacted_to = min(self._compacted_to, used)
         # A compaction frees its pages gradually. While one is at work, perhaps one that another
@@ -154,7 +154,7 @@ class Freeing:
         return used > max(CROWDED * capacity, self._compacted_to + GROWTH * capacity)
 
     async def compact_if_crowded(self) -> None:
-        """If `is_crowded`, compact expired history, and the older half if that frees too little."""
+        """If `is_crowded`, compact expired history; if that is too little, half of the rest too."""
         if not self.is_crowded():
             return
         async with self._compacting:
@@ -214,8 +214,8 @@ class Freeing:
                 request = rpc.CompactionRequest(revision=revision)
                 await self._proposals.execute(Command.COMPACT, request)
         if self._is_sweeping():
-            # Ignore a failure of the wait for the compaction's end, which only happens if the
-            # member is stopping.
+            # The wait for the compaction to free its pages fails only if the member is stopping, so
+            # ignore that error.
             with suppress(RpcError):
                 await self._sweeper.swept()
 

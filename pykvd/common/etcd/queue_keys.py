@@ -11,10 +11,10 @@ from typing import Final
 CLAIMS: Final = b"__claims/"
 DELAYS: Final = b"__delays/"
 FAILED: Final = b"__failed/"
-#: The longest queue prefix that members interpret, in bytes. A prefix may begin with a client's
-#: namespace, after which CLAIMS or DELAYS is inserted to form an item's bookkeeping keys. A member
-#: cannot know where the namespace ends, so it tries every position. The work for an item thus grows
-#: with the square of the prefix's length.
+#: The longest prefix, in bytes, that a member treats as a queue's. A prefix may begin with a
+#: client's namespace, after which CLAIMS or DELAYS is inserted to form an item's bookkeeping keys.
+#: A member cannot know where the namespace ends, so it tries every position. The work for an item
+#: thus grows with the square of the prefix's length.
 PREFIX_MAX: Final = 512
 #: Numbers of watch filters that pykvd adds to etcd's; etcd ignores them. With one, an idle worker
 #: gets an event only when there is work for it. For the queue NAME, workers of 0.15.0 watch `NAME/`
@@ -23,7 +23,7 @@ FREE_ITEMS: Final = 100
 QUEUE_WORK: Final = 101
 
 #: All keys of the queue NAME begin with NAME followed by FOLDER. The constants below are the
-#: subfolders that members interpret; `client/queues/layout.py` lists all of them.
+#: subfolders whose meaning members must know; `client/queues/layout.py` lists all of them.
 FOLDER: Final = b"#/"
 READY: Final = b"ready/"
 DUE: Final = b"due/"

@@ -1,12 +1,13 @@
-"""When a tool runs as root in a user's directory, gives the files that it writes to that user.
+"""When a tool runs as root in a user's directory, makes that user the owner of the new files.
 
-The user could swap any name in that directory for a link to another file. So owners are changed
-only through descriptors of files that this process has created, and links are checked before they
-are followed. A server changes no owner, and for users other than root nothing here has an effect.
+The user could replace any file in that directory by a link to another file, and so get root to hand
+that file over. So owners are changed only through descriptors of files that this process has
+created, and links are checked before they are followed. A server changes no owner, and for users
+other than root nothing here has an effect.
 
-In the path of a file that it will give away, root follows a symbolic link that it does not own only
-if the link's owner also owns the link's target. Links of the user who ran `sudo` count as root's
-own.
+In the path of a file whose owner it will change, root follows a symbolic link that it does not own
+only if the link's owner also owns the link's target. Links of the user who ran `sudo` count as
+root's own.
 """
 
 import errno

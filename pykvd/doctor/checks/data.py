@@ -108,8 +108,9 @@ def _blames_no_member(facts: Facts) -> bool:
 def _disarm(facts: Facts) -> str:
     """Return the advice on how to end an alarm once its cause is gone.
 
-    etcd never ends an alarm by itself. pykvd does for some causes, but members do not report the
-    cause, so the advice must fit both cases.
+    etcd never ends an alarm by itself. pykvd does for some causes, but members do not tell the
+    doctor the cause. So the advice must fit both an alarm that ends by itself and one that does
+    not.
     """
     if any(each.release.startswith("etcd") for each in facts.members):
         return "to end the alarm, run `pykvctl alarm disarm`"

@@ -86,9 +86,10 @@ def _ends(member: MemberFacts) -> Iterator[_End]:
             for labels, expires in needed_cas
             if labels.get("flag") == flag
         ]
-        # Use the CAs that the member reports as in use. Without that report, use the CA in a file
-        # of trusted CAs that expires last, since after a rotation the file may still hold an old,
-        # unused one. In any other file, the first certificate to expire counts.
+        # Choose the expiry date that matters for this file. If the member's metrics name the CAs in
+        # use, it is the earliest of theirs. Otherwise, in a file of trusted CAs it is the latest
+        # date, since after a rotation the file may still hold an old, unused CA. In any other file
+        # it is the earliest.
         decisive = max(dates) if "trusted-ca" in flag else min(dates)
         yield min(needed, default=_End(decisive, which, advice))
 

@@ -50,7 +50,7 @@ async def check_archive(
 
 
 def _refusal(archive: Archive, cluster_ids: set[int], config: Config) -> str:
-    """Return why a server without data must not start, or "" if the archive has no keys of it.
+    """Return why a server without data must not start, or "" if no backup has keys that it lost.
 
     `cluster_ids` are the ids under which the archive may know this server.
     """

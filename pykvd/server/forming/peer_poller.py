@@ -121,7 +121,7 @@ class PeerPoller:
         return self._contacts.reports(seconds)
 
     async def ask_if_due(self) -> None:
-        """Forget outdated reports, and poll the peers if that is due; call it every `INTERVAL`."""
+        """Drop the peers' outdated status reports, and ask again if due; call every `INTERVAL`."""
         self._contacts.expire(self._now())
         if not (self._local.leader and self.has_asked) or self._is_due():
             await self.ask()

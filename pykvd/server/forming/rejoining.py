@@ -56,8 +56,8 @@ async def stay_out(directory: Directory) -> None:
 def move_aside(directory: Directory, owner: owners.Owner | None = None) -> tuple[Path, Path]:
     """Rename the member's directory, and its log if that is elsewhere; return the new paths.
 
-    New files and directories are given to `owner`, if any; a tool that runs as root passes the
-    data's owner. Raises DataDirLockedError if either directory is in use.
+    `owner`, if given, becomes the owner of new files and directories; a tool that runs as root
+    passes the user who owns the data. Raises DataDirLockedError if either directory is in use.
     """
     pinned_paths.verify(directory.member.parent)
     pinned_paths.verify(directory.wal)

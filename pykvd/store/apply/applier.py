@@ -557,9 +557,9 @@ class Applier:
         return b""
 
     def _recover(self, skip: Skip) -> None:
-        # A restored or force-recovered cluster jumps to a higher revision here (`recoveries.py`).
-        # But it must not while `migrate-from` copies another cluster into it, since its revisions
-        # must then equal that cluster's.
+        # After a restore or --force-new-cluster, the cluster jumps to a higher revision here
+        # (`recoveries.py`). But it must not jump while `migrate-from` copies another cluster into
+        # it, since its revisions must then equal that cluster's.
         if self.cluster.level < Level.V0_16 or self.migration.active:
             return
         revision = self.store.revision

@@ -17,7 +17,7 @@ NO_MEMBER: Final = 0
 
 
 class Skip(NamedTuple):
-    """Asks a cluster to jump past all revisions that its lost predecessor may have given out.
+    """Asks a cluster to jump past all revisions that the cluster it replaces may have used.
 
     It is proposed after a restore or --force-new-cluster; see `recoveries.py`.
     """
@@ -25,7 +25,7 @@ class Skip(NamedTuple):
     clock: int
     """The proposer's wall-clock time, converted by `recoveries.clock_revision`."""
     restored: int = 0
-    """After a restore, the store's revision; the request is ignored once that has changed.
+    """The store's revision right after a restore; a store at another revision does not jump.
 
     It is 0 after --force-new-cluster.
     """

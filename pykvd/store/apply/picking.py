@@ -40,9 +40,9 @@ SHORT = 16
 #: taken as an item. The first key alone is not enough, because other requests in flight may take
 #: many items first.
 LOOKAHEAD: Final = 128
-#: The *weight* of a queue whose free items are kept sorted estimates the memory that this takes. It
-#: is this constant, plus one for each item, for each byte of the prefixes of the items and of their
-#: claims, and for each prefix under which a key can make an item unavailable.
+#: A queue's *weight* estimates the memory that a member uses to keep its free items sorted. The
+#: weight is QUEUE_WEIGHT plus one for each of these: an item, a byte of the items' prefix or of the
+#: claims' prefix, and a prefix under which a key, such as a claim, can make an item unavailable.
 QUEUE_WEIGHT = 64
 #: Limits the memory of the queues that are kept sorted: their total weight (about one per item) is
 #: at most WEIGHT_MIN plus this factor times the number of keys in the store.

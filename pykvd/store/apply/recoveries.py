@@ -18,8 +18,9 @@ from pykvd.store.mvcc.tables import META_TABLE, RECOVERY_KEY, RESTORED_KEY
 
 #: 2026-01-01 in nanoseconds since the Unix epoch.
 _EPOCH_NS = 1_767_225_600 * 10**9
-#: Nanoseconds per revision of the clock. At this rate revisions stay below 10**14 until 2057, so
-#: even clients in Lua, which prints 14 digits of a number, show them exactly.
+#: The nanoseconds of wall-clock time that `clock_revision` counts as one revision. At this rate
+#: revisions stay below 10**14 until 2057, so even clients in Lua, which prints 14 digits of a
+#: number, show them exactly.
 _NS_PER_REVISION = 10_000
 
 
@@ -40,7 +41,7 @@ class Recovery(NamedTuple):
         return cls(*map(int, meta.get(RECOVERY_KEY, b"").split()))
 
     def followed_by(self, floor: int, clock: int) -> "Recovery":
-        """Return the next recovery of the same data, which begins at `floor` or higher.
+        """Return the next recovery of the same data; its first revision is `floor` or higher.
 
         A recovery usually begins at `clock`. But it must also begin at least BUMP_REVISION above
         the previous one, `self`, and for some hours that minimum is ahead of the clock. Two

@@ -3,8 +3,8 @@
 `Take` in protos/writes.proto describes the request. A job has a payload, under the prefix `jobs`,
 and one *marker*, a small key whose prefix shows the job's state: `ready` or `running`. The
 request's Txn gives only these three prefixes, as the keys of its first operations, and this module
-finds the jobs' keys in the store. All members must compute the same result, so a change of the
-result needs a new feature level (`common/levels.py`).
+finds the jobs' keys in the store. All members must compute the same result, so a release that
+computes another result may do so only at a new feature level (`common/levels.py`).
 """
 
 from typing import Final, NamedTuple
@@ -45,7 +45,10 @@ class Template(NamedTuple):
 
 
 def template_of(request: TxnOp) -> Template | None:
-    """Split the success branch of a take; None if it does not begin with the prefixes."""
+    """Split a take's success branch into its prefixes and the other operations.
+
+    Returns None if the branch does not begin with the operations that carry the prefixes.
+    """
     match request.success:
         case [DeleteOp() as ready, RangeOp() as jobs, PutOp() as running, *rest]:
             return Template(ready.key, jobs.key, running.key, rest)

@@ -1,10 +1,10 @@
 """Decides whether a snapshot is sound, so that the backups before it may be pruned (deleted).
 
 Both the leader and `pykvctl backup prune` prune. A snapshot counts as good only after it has been
-read back whole. The command, and the leader of an archive in a directory, read the snapshot at the
-start of the retention window. Downloads from an object store cost money, so there the leader reads
-only if no remaining snapshot is known to be good. It then reads the newest one, which will remain
-longest.
+read back whole. The command reads the snapshot with which the retention window starts, and so does
+the cluster's leader if the archive is a directory. Downloads from an object store cost money, so
+there the leader reads only if none of the snapshots that the pruning keeps is known to be good. It
+then reads the newest one, which will be kept longest.
 
 If the object store denies reads, the pruning trusts unread snapshots. Otherwise such an archive
 would grow for ever.
@@ -26,7 +26,7 @@ class ReadEndedError(Exception):
 
 
 class SnapshotReads:
-    """Reads snapshots back, and remembers what it has found. Threads may share it."""
+    """Reads archived snapshots to check them, and remembers the results. Threads may share it."""
 
     def __init__(self, archive: Archive) -> None:
         self.archive = archive

@@ -41,7 +41,8 @@ REMEMBERED = 4096
 HMAC_SECRET_BYTES = 32
 VERIFY_ONLY = Code.UNKNOWN, "auth: token signing attempted with verify-only key"
 
-#: The claim that binds a token to the ID of the cluster that issued it; other issuers may omit it.
+#: The JWT claim with the ID of the cluster that issued the token. A token that pykvd has not issued
+#: may lack it.
 _CLUSTER_CLAIM = "pykvd_cluster"
 _MAX_REVISION = (1 << 64) - 1
 # Turn off PyJWT's checks of the other registered claims: etcd checks only the expiry and "not

@@ -43,7 +43,7 @@ def holds(store: Store, compare: Comparison) -> bool:
 
 
 def holds_without_keys(compare: Comparison) -> bool:
-    """Whether a comparison holds if its range has no keys, which is judged as one missing key."""
+    """Whether a comparison is true of an empty range, which counts as a single missing key."""
     return compare.target != _VALUE and _relates(compare.result, 0, compare.number)
 
 

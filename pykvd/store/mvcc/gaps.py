@@ -10,8 +10,8 @@ unchanged, so even an older release starts at R.
 
 The revisions of the gap count as compacted, with the compact revision R-2: a client that asks for
 one may have seen data that are lost. Even S+1 counts, although a client that saw only S may ask for
-it. If a watch has had no events, Go's client resumes it at the last revision seen, not the next. So
-a request for S+1 may come from a client that saw the lost S+1.
+it. The reason is that etcd's Go client resumes a watch that has had no events at the last revision
+seen, not the next. So a request for S+1 may come from a client that saw the lost S+1.
 
 A cluster also skips revisions in this way at its first start after a restore or --force-new-cluster
 (`apply/recoveries.py`). Two gaps without a write between them count as one.

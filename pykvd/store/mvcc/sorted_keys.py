@@ -95,7 +95,7 @@ class SortedKeys(SortedList):  # type: ignore[misc]
         return found
 
     def count_between(self, key: bytes, end: bytes | None) -> int:
-        """The number of keys from `key` on, before `end`."""
+        """Count the keys from `key` up to but not including `end`; None means no upper limit."""
         lists = self._lists
         first = bisect_left(self._maxes, key)
         last = len(lists) if end is None else bisect_left(self._maxes, end)

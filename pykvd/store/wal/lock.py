@@ -60,8 +60,8 @@ class DataDirLock(_Lock):
     def __init__(self, data_dir: Path, owner: owners.Owner | None = None) -> None:
         """Lock the data directory, creating it (mode 0700) if need be.
 
-        A new lock file is given to `owner`, if any; a tool that runs as root passes the data's
-        owner. Raises `DataDirLockedError`, `OSError`.
+        `owner`, if given, becomes the owner of a new lock file; a tool that runs as root passes the
+        user who owns the data. Raises `DataDirLockedError`, `OSError`.
         """
         durable.make_directory(data_dir, 0o700)
         path = data_dir / layout.LOCK

@@ -20,8 +20,9 @@ if TYPE_CHECKING:
 #: `may_match` checks at most this many groups of watchers, which takes about a millisecond; with
 #: more it assumes a match.
 SEARCHED_MAX = 10_000
-#: The prefixes in the dict have at most this many different lengths. To match a changed key, each
-#: length costs one look-up, and this many look-ups cost about as much as a search of the tree.
+#: The index keeps watched prefixes in a dict, with at most this many different lengths. Finding the
+#: watchers of a changed key takes one look-up for each length. This many look-ups cost about as
+#: much as a search of the tree, in which the index keeps the other watched ranges.
 PREFIX_LENGTHS_MAX = 32
 
 

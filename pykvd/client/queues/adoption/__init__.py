@@ -5,18 +5,18 @@ Those releases keep these keys for the *item* `NAME/ITEM`, whose value is the pa
 | key                                     | holds                                                |
 | --------------------------------------- | ---------------------------------------------------- |
 | `__claims/NAME/ITEM`, with a lease      | a worker has the item, or it is delayed              |
-| `__delays/NAME/ITEM`, with a lease      | its put has delayed it                               |
-| `__claims/NAME/attempts/ITEM`           | the attempts, as the key's version                   |
-| `__claims/NAME/returns/ITEM`            | the attempts that do not count, as its version       |
+| `__delays/NAME/ITEM`, with a lease      | the item was put with a delay                        |
+| `__claims/NAME/attempts/ITEM`           | the number of attempts, as this key's version        |
+| `__claims/NAME/returns/ITEM`            | how many of those do not count, as its version       |
 | `__claims/NAME/repeats/ITEM`            | a count that is no longer used                       |
 | `__failed/NAME/ITEM/REVISION`           | the payload of a dead letter                         |
 | `__failed/NAME\0errors/ITEM/REVISION`   | JSON about that dead letter's error                  |
 
 The keys in the table are *helper keys*: *claims* and *delays*, which hide an item from workers, the
-*counters* of attempts, and *old dead letters*. A client with a namespace wrote them inside it. So
-for the queue `app/mail`, a claim may begin with `__claims/app/mail/` or with `app/__claims/mail/`,
-and each such possible namespace is searched. A *full key* includes the namespace of the present
-client.
+*counters* of attempts, and *old dead letters*. A client with a *namespace*, a prefix that it adds
+to all keys, added it to the helper keys too. So for the queue `app/mail`, a claim may begin with
+`__claims/app/mail/`, or with `app/__claims/mail/` if the client had the namespace `app/`. Each such
+possible namespace is searched. A *full key* includes the namespace of the present client.
 
 A worker *adopts* an item with one Txn, which deletes the item, if no *old worker* (one of those
 releases) has claimed it, and writes a running job in today's `layout`. So old and new workers never

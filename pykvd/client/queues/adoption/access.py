@@ -1,6 +1,9 @@
 """Finds the namespaces that may hold a queue's old helper keys and that the user may access.
 
-*Helper keys* are the claims, delays, counters and dead letters of releases up to 0.15.0.
+Releases up to 0.15.0 stored the jobs of the queue NAME under `NAME/`, and their claims, delays,
+counters of attempts and dead letters in *helper keys*. Where those lie depends on the *namespace*
+of the client that wrote them: the prefix that it added to all keys, which may be a leading part of
+the queue's name as seen from outside. A *full key* includes the present client's namespace.
 """
 
 from __future__ import annotations

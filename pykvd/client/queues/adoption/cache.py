@@ -1,4 +1,9 @@
-"""What a client remembers of a queue's old items, from one call to the next."""
+"""What a client remembers of a queue's old items, from one call to the next.
+
+An *item* is a job that a release up to 0.15.0 has stored, and its *helper keys* are its claims,
+delays and counters of attempts. A *scan* lists the items. To *adopt* one is to convert it to a
+running job in today's layout.
+"""
 
 from __future__ import annotations
 
@@ -29,13 +34,14 @@ class Known:
     Before an adoption, each item's helper keys are read only in these.
     """
     waiting: deque[bytes] = field(default_factory=deque)
-    """The keys of the items that the last scan found waiting, until this client tries them."""
+    """The keys of the waiting items from the last scan that this client has yet to try to adopt."""
     scan_at: float = -math.inf
     """The earliest time of the next scan."""
     is_backlog: bool = False
     """Whether most keys of the last scan were waiting items.
 
-    Such a scan was not wasted, so the next one may begin as soon as those items have been tried.
+    Then scanning is worth its cost, so the next scan may begin as soon as `waiting` is empty, even
+    before `scan_at`.
     """
     at_once: int = AT_ONCE
     """How many items one Txn adopts; halved when the server refuses a Txn as too large."""
@@ -48,5 +54,5 @@ def _known(_client: object, _name: bytes, _has_priorities: bool, _inbox: bool) -
 
 
 def known_of(queue: Queue) -> Known:
-    """The entry of this queue and its client."""
+    """Return the cached `Known` for this queue and client, creating it on first use."""
     return _known(queue.engine.writers, full_prefix(queue), queue.has_priorities, queue.inbox)

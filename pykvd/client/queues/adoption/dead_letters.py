@@ -1,4 +1,8 @@
-"""Reads the dead letters that releases up to 0.15.0 have stored under `__failed/`."""
+"""Reads the *old dead letters*: the failed jobs that releases up to 0.15.0 have stored.
+
+Those releases kept a job of the queue NAME, an *item*, in the key `NAME/ITEM`. Its dead letter is
+the key `__failed/NAME/ITEM/REVISION`, and a separate key may describe the error.
+"""
 
 from __future__ import annotations
 
@@ -123,7 +127,10 @@ def dead_letter_of(queue: Queue, key: bytes) -> Plan[DeadLetter | None]:
 
 
 def revival(queue: Queue, pair: KeyValue) -> Plan[tuple[DeadLetter, int, Draft]]:
-    """Return an old dead letter, its priority, and a Txn that deletes its error's key."""
+    """Prepare to requeue an old dead letter.
+
+    Returns the dead letter, its priority, and a Txn that deletes the key which describes its error.
+    """
     (letter,) = yield from _with_errors(queue, [pair])
     also = Draft().then(delete(error_key(queue, pair.key))) if letter.error else Draft()
     return letter, priority_of(queue, _failed_item(queue, pair.key) or b""), also

@@ -1,7 +1,9 @@
 """The forms of the keys that releases up to 0.15.0 wrote for a queue, and the job IDs they get.
 
-An *item* is the key `NAME/ITEM`. The package's docstring lists its *helper keys*. A *full key*
-includes the client's namespace.
+An *item* is a job that those releases stored for the queue NAME, in the key `NAME/ITEM`. Its
+*helper keys* are its claims, delays, counters of attempts and dead letters (see the package's
+docstring). To *adopt* an item is to convert it to a job in today's layout. A *full key* includes
+the client's *namespace*, the prefix that the client adds to all keys.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ if TYPE_CHECKING:
 ERRORS: Final = b"\0errors/"
 COUNTERS: Final = b"attempts/", b"returns/", b"repeats/"
 # Matches an ITEM that `put` of 0.8.0 to 0.15.0 has generated, without or with a priority. The
-# suffix `/at-...` marks an item that an interrupted `get` has put back.
+# suffix `/at-...` marks an item that `get` had deleted but could not deliver, and so put back.
 _GENERATED: Final = rb"(?:(?P<plain>\d{34})|(?P<ranked>\d{5}/\d{34})/\d{19})(?:/at-\d+/\d+)?"
 _GENERATED_ITEM: Final = re.compile(_GENERATED)
 _GENERATED_KEY: Final = re.compile(rb"(?P<name>.*?)/" + _GENERATED, re.DOTALL)
@@ -82,7 +84,10 @@ def is_adoptable(queue: Queue, pair: KeyValue) -> bool:
 
 
 def is_foreign(pair: KeyValue, item: bytes) -> bool:
-    """Whether a key that the queue does not adopt may yet be meant as a job."""
+    """Whether a user may have meant this key, which the queue does not adopt, to be a job.
+
+    False for the keys of other queues, and for those of locks and similar recipes.
+    """
     is_others = queue_place(item) or ERRORS in item or nested_folder(item)
     return not (is_others or is_no_item(pair.key, pair.lease, b""))
 
@@ -124,13 +129,13 @@ def priority_of(queue: Queue, item: bytes) -> int:
 
 
 def generated_id(item: bytes) -> bytes | None:
-    """The job ID for an ITEM whose name a queue generated; None if the user chose the name."""
+    """The job ID for an ITEM that an old `put` generated; None if a program chose the ITEM."""
     found = _GENERATED_ITEM.fullmatch(item)
     return (found["ranked"] or FIRST_PRIORITY + found["plain"]) if found else None
 
 
 def id_beginning(priority: int, item: bytes) -> bytes:
-    """Return the start of the job ID for an ITEM that a program has named itself.
+    """Return the start of the job ID for an ITEM that a program chose, rather than an old `put`.
 
     Job IDs sort by priority and then by a time. This ID has a hash of the ITEM in place of the
     time. The hash begins with 0, so the job sorts before all new jobs of its priority. The caller
@@ -141,7 +146,7 @@ def id_beginning(priority: int, item: bytes) -> bytes:
 
 
 def id_of(queue: Queue, key: bytes) -> Plan[bytes | None]:
-    """The ID of the latest job that the item `key` has become; None if there is no trace of one."""
+    """The ID of the latest job that was made by adopting the item `key`; None if none is known."""
     keys = queue.keys
     item = item_of(queue, key)
     if job_id := generated_id(item):
@@ -164,13 +169,13 @@ def id_of(queue: Queue, key: bytes) -> Plan[bytes | None]:
 
 
 def time_of(queue: Queue, key: bytes) -> int:
-    """When an item was put, in Unix nanoseconds; 0 if its key does not tell."""
+    """When an item was put, in Unix nanoseconds; 0 if its key contains no timestamp."""
     job_id = generated_id(item_of(queue, key)) or b""
     return layout.time_in(job_id[layout.PRIORITY_BYTES :])
 
 
 def unchanged(queue: Queue, keys: list[bytes], found: list[KeyValue | None]) -> list[Condition]:
-    """The conditions that these full keys are as they were read."""
+    """Txn conditions that each of these full keys is still as in `found`; None means absent."""
     pairs = zip(keys, found, strict=True)
     conditions = [mod_revision(key) == (pair.mod_revision if pair else 0) for key, pair in pairs]
     for condition in conditions if prefix_of(queue.engine) else ():

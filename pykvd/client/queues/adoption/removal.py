@@ -1,4 +1,7 @@
-"""Deletes the items that releases up to 0.15.0 have stored, with their helper keys."""
+"""Deletes *items*, the jobs that releases up to 0.15.0 have stored, with their helper keys.
+
+An item's *helper keys* are its claims, delays, counters of attempts and dead letters.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ if TYPE_CHECKING:
 def cancel(queue: Queue, key: bytes) -> Plan[bool]:
     """Delete an item or its dead letters; return whether it was waiting or delayed.
 
-    Raises ValueError if the key exists but is not one that the queue would adopt.
+    Raises ValueError if the key exists, but the queue's workers would not take it as a job.
     """
     if (namespaces := (yield from allowed_namespaces(queue, writes=True))) is None:
         return False
@@ -46,7 +49,8 @@ def cancel(queue: Queue, key: bytes) -> Plan[bool]:
     if found and not is_adoptable(queue, found[0]):
         raise ValueError(f"key: {foreign_note(queue, key)}")
     if not found and generated_id(item):
-        # If an old release's `get` was interrupted, it put the item back as `KEY/at-...`.
+        # If an old release's `get` had deleted the item but could not deliver it to its caller, it
+        # put the item back as `KEY/at-...`.
         (found,) = yield from queue.read(get(key + b"/at-", prefix=True, limit=1))
     if not found:
         letters = yield from dead_letter_keys_of(queue, item)

@@ -1,4 +1,8 @@
-"""Lists and counts the items that releases up to 0.15.0 have stored under `NAME/`."""
+"""Lists and counts the *items* of the queue NAME: the jobs that releases up to 0.15.0 have stored.
+
+An item is the key `NAME/ITEM`. Its *claims* and *delays* are separate *helper keys* with leases,
+which hide it from workers. To *adopt* an item is to convert it to a job in today's layout.
+"""
 
 from __future__ import annotations
 
@@ -100,8 +104,9 @@ def _scan_items(queue: Queue, revision: int) -> Plan[tuple[list[KeyValue], bytes
         (page,) = yield from queue.read(read)
         size += len(page)
         for pair in page:
-            # A key named `ready` is a double barrier's if its value is empty, and else may be an
-            # item. This scan reads no values, so assume one; the adoption checks again.
+            # A key that ends in `/ready` belongs to a double barrier if its value is empty, and
+            # else may be an item. This scan reads no values, so assume that the value is not empty.
+            # A worker reads the value and checks again before it adopts the item.
             if is_adoptable(queue, pair._replace(value=b"unread")):
                 pairs.append(pair)
             elif not foreign and is_foreign(pair, pair.key[len(prefix) :]):
@@ -112,8 +117,9 @@ def _scan_items(queue: Queue, revision: int) -> Plan[tuple[list[KeyValue], bytes
         if place := queue_place(page[-1].key[len(prefix) :]):
             request.key = prefix_end(prefix + place.queue + FOLDER)
         if foreign and not queue.inbox:
-            # `NAME/` holds unrelated data, perhaps a lot, and one such key is enough for the
-            # warning. Without `inbox` every ITEM begins with a digit, so read only that range.
+            # `NAME/` holds keys that are not jobs, perhaps many, and `foreign` already has the one
+            # that is needed to warn the user. Without `inbox` the queue adopts only generated
+            # ITEMs, which begin with a digit, so read only that range from here on.
             request.key = max(request.key, prefix + b"0")
             request.range_end = prefix + b":"
     return pairs, foreign, size

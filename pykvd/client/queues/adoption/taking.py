@@ -1,7 +1,11 @@
 """Adopts old items: one Txn deletes an unclaimed item, and writes it as a running job.
 
-An *item* is a job that a release up to 0.15.0 has stored. Its *helper keys* are its claims, delays
-and counters of attempts. A *marker* is the key that holds a job's state today (see `layout`).
+An *item* is a job that a release up to 0.15.0 has stored, in the key `NAME/ITEM`; a *scan* lists
+those keys. An item's *helper keys* are its claims, delays and counters of attempts. They may lie in
+several namespaces (see `access`). A *marker* is the key that holds a job's state today (`layout`).
+
+If a program has chosen the ITEM itself, the adopted job gets the ITEM as its *name*, as if it had
+been added by `put(name=ITEM)`.
 """
 
 from __future__ import annotations
@@ -161,7 +165,7 @@ class OldItems:
         return found[:fitting]
 
     def _keep(self, chosen: list[_Adoption]) -> None:
-        """Return items that were not adopted to the front of the waiting ones."""
+        """Put unadopted items back at the front of `Known.waiting`, to be tried next."""
         self._known.waiting.extendleft(each.pair.key for each in reversed(chosen))
 
     def _adopt(
@@ -169,8 +173,9 @@ class OldItems:
     ) -> Plan[list[tuple[Marker, bytes]]]:
         """Adopt the chosen items.
 
-        No helper keys were read in the `unused` namespaces, so the Txn requires that those still
-        have no claim or counter.
+        `unused` are the namespaces in which this client has seen no helper key, and so has not read
+        those of the chosen items. The Txn requires that they have no claim or counter of the queue,
+        lest it adopt an item that a worker of an old release is running.
         """
         queue = self._queue
         conditions = _has_no_claims(queue, unused)
@@ -286,8 +291,9 @@ def _attempts(
 
     `unlimited` counts the failures in `claim` blocks that had no limit of attempts.
     """
-    # Counters from before the item's last put belong to an earlier job with the same key, unless
-    # that put was a worker saving its progress. Such a put also wrote `returns` in the same Txn.
+    # Counters that were created before the item's last write belong to an earlier job with the same
+    # key, and are ignored. The exception is a write by which a worker saved its progress on this
+    # job. It is recognized by the counter `returns`, which the worker wrote in the same Txn.
     is_confirmed = returns is not None and returns.mod_revision >= pair.mod_revision
     is_older = any(
         each and each.create_revision < pair.mod_revision for each in (attempts, returns)

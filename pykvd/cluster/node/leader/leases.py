@@ -1,9 +1,9 @@
 """The leader's work for leases: revoke expired ones, record the remaining time of the others.
 
 The leader records a lease's remaining time in the Raft log: whenever a tenth of the TTL has passed
-unrenewed, soon after an election, and at a graceful stop. A renewal first removes the record. So a
-record proves that the lease was not renewed since, and the next leader may count down from the
-moment of the record instead of from the full TTL.
+unrenewed, soon after an election, and at a graceful stop. Before the leader renews such a lease, it
+removes that record. So a record proves that the lease was not renewed since, and the next leader
+may count down from the moment of the record instead of from the full TTL.
 """
 
 import asyncio
@@ -305,9 +305,9 @@ class Confirmation:
         self._raft = driver.raft
         self._process = driver.process_soon
         self._timeout = local.config.election_timeout
-        # A new leader extends each lease by a grace period, and this is the least that can be
-        # expected of it. The period is at least LEAST_GRACE_S, except that a leader which is the
-        # only member adds one election timeout, which may be shorter.
+        # The shortest grace period, in seconds, by which the next leader will extend each lease. A
+        # grace period is at least LEAST_GRACE_S, except that a leader which is the only member adds
+        # one election timeout, which may be shorter.
         self._expected_grace = min(self._timeout, LEAST_GRACE_S)
         #: The seconds after which the leader asks for the next confirmation.
         self.interval = RECONFIRM_SHARE * self._expected_grace
