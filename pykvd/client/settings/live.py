@@ -162,7 +162,8 @@ class LiveSettings(Generic[M]):
         fields = {name: each.value for name, each in stored.items() if name != self._fallback}
         is_current = found is not None and found.replaces == digest(fields)
         is_older = found and found.revision < self._valid_at and found.values != self._valid
-        if is_valid and not is_current:
+        # Whoever deletes all fields means their values to go, and those may be secrets.
+        if not fields or (is_valid and not is_current):
             write = delete(key)
         elif not is_valid and self._valid is not None and (is_older or not is_current):
             write = put(key, Fallback(self._valid, self._valid_at, digest(fields)).encoded())

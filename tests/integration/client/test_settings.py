@@ -164,7 +164,7 @@ class Login:
     port: int
 
 
-@pytest.mark.parametrize("accident", ["deleted twice", "deleted while invalid", "key by key"])
+@pytest.mark.parametrize("accident", ["deleted while invalid", "key by key"])
 def test_an_undo_of_the_prefix_disregards_the_key_with_the_last_valid_values(
     client, name, accident
 ):
@@ -187,12 +187,11 @@ def test_an_undo_of_the_prefix_disregards_the_key_with_the_last_valid_values(
             client.delete(f"{name}user")
         else:
             client.delete(name, prefix=True)
-        wait_until(has_saved, "the last valid values")
-    if accident == "deleted twice":
-        client.delete(name, prefix=True)
+        wait_until(lambda: not has_saved(), "the end of the last valid values")
     with warnings.catch_warnings(record=True, action="always") as caught:
         undone = client.undo(name, prefix=True)
-    restored = [each.before for each in undone.changes]
+    restored = [each.before for each in undone.changes if b".last-valid" not in each.before.key]
+    assert has_saved() == (accident == "deleted while invalid")
     assert {each.key.decode(): each.value.decode() for each in restored} == stored
     assert not undone.skipped
     assert "last-valid" not in str([each.message for each in caught])

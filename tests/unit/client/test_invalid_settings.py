@@ -79,6 +79,26 @@ def test_a_key_keeps_the_valid_values_through_a_compaction_until_they_are_mended
         assert not fallbacks(world)
 
 
+@dataclass
+class Login:
+    user: str
+    password: str
+
+
+@pytest.mark.parametrize("deletions", [["s/"], ["s/password", "s/user"]])
+def test_deleting_all_settings_leaves_no_copy_of_their_secrets(world, deletions):
+    @running(world)
+    async def _(client):
+        await client.put_many({"s/user": "me", "s/password": "secret"})
+        async with client.settings("s/", Login) as settings:
+            for key in deletions:
+                await client.delete(key, prefix=key.endswith("/"))
+                await asyncio.sleep(1)
+            assert settings.value == Login("me", "secret")
+        assert await first_value(client, Login) == Login("me", "secret")  # from the history
+        assert not fallbacks(world)
+
+
 def test_newer_valid_values_in_the_history_replace_those_of_the_key(world):
     @running(world)
     async def _(client):
