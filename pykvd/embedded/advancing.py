@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pykvd.store.mvcc.store import Store
 
 POLL_S: Final = 0.001
-#: The most delayed jobs whose due times one transaction changes.
+#: The maximum number of delayed jobs that one transaction reschedules.
 MOVES_AT_ONCE: Final = 500
 
 

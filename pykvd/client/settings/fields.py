@@ -25,7 +25,7 @@ class Field(NamedTuple):
 
 
 def fields_of(kind: object) -> dict[str, Field]:
-    """Describe the fields of a model by their names; raises TypeError for other objects."""
+    """Return the fields of a dataclass or pydantic model, keyed by name; else raise TypeError."""
     if isinstance(kind, type) and issubclass(kind, BaseModel):
         return {
             name: Field(each.default, _path(name, each), _has_bytes(each.annotation))
