@@ -3,8 +3,9 @@
     python -m tests.release_check                  # all steps
     python -m tests.release_check simulations      # some of them
 
-It fails if it takes more CPU time than its budget. The long tests with processes are left to the
-nightly run, except those in `guarantees.txt`, which check docs/guarantees.md and stored data.
+It fails if it takes more CPU time than its budget. The long tests are left to the nightly run, except
+those in `guarantees.txt`, which check docs/guarantees.md and stored data, and those marked
+`needs_cpu`.
 Seeds are fixed. A case that has passed is kept until the source, the harness or its folder changes.
 """
 
@@ -65,12 +66,12 @@ def steps_of(folder: Path) -> dict[str, list[str]]:
             "nice",
             "-n",
             "19",
-            *tests("simulations", 2, "long or costly", *VIRTUAL_TIME),
+            *tests("simulations", 2, "costly and not long", *VIRTUAL_TIME),
             f"--force-timeout={SIMULATION_TIMEOUT_S}",
         ],
         "costly": tests("costly", WORKERS, "costly and not long", *others),
         "guarantees": tests("guarantees", WORKERS, "long and not needs_cpu", f"@{GUARANTEES}"),
-        "demanding": tests("demanding", 2, "long and needs_cpu", *others),
+        "demanding": tests("demanding", 2, "long and needs_cpu", "tests"),
         "newest": ["make", "newest"],
         "packages": ["make", "lowest", "dist"],
         "audit": ["make", "audit"],
