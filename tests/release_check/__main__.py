@@ -3,8 +3,8 @@
     python -m tests.release_check                  # all steps
     python -m tests.release_check simulations      # some of them
 
-It fails if it takes more CPU time than its budget. The long tests are left to the nightly run, except
-those in `guarantees.txt`, which check docs/guarantees.md and stored data, and those marked
+It fails if it takes more CPU time than its budget. The long tests are left to the nightly run,
+except those in `guarantees.txt`, which check docs/guarantees.md and stored data, and those marked
 `needs_cpu`.
 Seeds are fixed. A case that has passed is kept until the source, the harness or its folder changes.
 """
