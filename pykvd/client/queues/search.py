@@ -102,8 +102,10 @@ class Search:
         """Read the queue, and free the jobs that should be ready."""
         queue = self._queue
         old_reads = yield from self._old.reads(deadline)
+        # `is_fresh` is still true only if the caller was neither woken nor has taken a job.
+        seems_empty = self._is_empty and self.is_fresh and not self.expects_job
         try:
-            seen = yield from upkeep.outline(queue, deadline, *old_reads)
+            seen = yield from upkeep.outline(queue, deadline, *old_reads, seems_empty=seems_empty)
         except errors.PermissionDenied:
             if not old_reads:
                 raise
@@ -112,7 +114,7 @@ class Search:
             # (`NAME#/`), but not `NAME/`, where releases up to 0.15.0 stored jobs.
             self._old.note_denial()
         self._revision = seen.jobs.revision
-        self._is_empty = not (seen.jobs.count or any(seen.others))
+        self._is_empty = not (seen.jobs.count or seen.markers or any(seen.others))
         moved = yield from upkeep.free_due(queue, seen, deadline)
         moved += yield from upkeep.free_abandoned(
             queue, seen, self._spread, self._running(), deadline

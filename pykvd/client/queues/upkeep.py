@@ -94,11 +94,22 @@ def survey(queue: Queue, deadline: float | None, *others: Operation) -> Plan[Sur
     )
 
 
-def outline(queue: Queue, deadline: float | None, *others: Operation) -> Plan[Survey]:
-    """Read a queue's state, in a time that does not grow with its backlog."""
+def outline(
+    queue: Queue, deadline: float | None, *others: Operation, seems_empty: bool = False
+) -> Plan[Survey]:
+    """Read a queue's state, in a time that does not grow with its backlog.
+
+    With `seems_empty`, count the jobs first, and read no markers or workers if there is no job.
+    That makes the polls of an idle queue cheaper.
+    """
     keys = queue.keys
     now = yield from queue.now(deadline)
     began = queue.engine.clock()
+    if seems_empty:
+        counting = get(keys.job, prefix=True, count_only=True)
+        jobs, *rest = yield from queue.read(counting, *others, deadline=deadline)
+        if not jobs.count:
+            return Survey(now, began, jobs, jobs, jobs, jobs, jobs, jobs, rest)
     later = keys.due_at(now + 1)
     jobs, ready, due, delayed, running, workers, *rest = yield from queue.read(
         get(keys.job, prefix=True, count_only=True),
