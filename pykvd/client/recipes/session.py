@@ -91,8 +91,8 @@ class Session(Generic[L]):
         self.lease = given
         self.ttl = arguments.ttl(ttl)
         self._make = make
-        #: The time at which this session sent the request to grant its lease. The lease lives at
-        #: least `ttl` seconds from then.
+        #: The time at which this session sent the request to grant its lease, or to renew it after
+        #: a slow grant. The lease lives at least `ttl` seconds from then.
         self.granted_at = 0.0
         self.ends_with_key = False
         """Whether servers end our own lease when the recipe's key is deleted."""
@@ -176,10 +176,13 @@ class Session(Generic[L]):
                 self.ends_with_key = True
                 # Renew the lease if that is due already: a retry gets the response of the first
                 # attempt, so the lease may have been granted long ago.
-                if engine.clock() - self.granted_at > self.ttl / RENEWALS:
+                if (sent := engine.clock()) - self.granted_at > self.ttl / RENEWALS:
                     yield from leases.renew_once(
                         engine, lease_id, bounded(engine, deadline), self.ttl
                     )
+                    # Count the lease's life from this renewal, or it would seem to end soon.
+                    self.granted_at = sent
+                    self.lease = lease = self._make(lease_id, self.ttl, sent)
             except errors.LeaseNotFound:
                 self._leave()
                 self._owed = None

@@ -107,3 +107,22 @@ def test_an_interrupt_ends_lead_although_an_outage_fails_the_cleanup_of_the_work
 
         with pytest.raises(errors.Unavailable):
             client.lead("x", work)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(("one_way", "grace"), [(0.42, 2), (0.5, 1.25), (0.55, 1)])
+def test_a_new_clients_first_term_lasts_on_a_slow_link(world, kind, one_way, grace, monkeypatch):
+    async def scenario(actor):
+        terms = []
+
+        async def work(term):
+            terms.append(term.revision)
+            if len(terms) == 1:
+                await actor.sleep(20)
+            return term.leading
+
+        assert await lead(actor, work, ttl=5, grace=grace)
+        assert len(terms) == 1
+
+    monkeypatch.setattr(world.network, "delay", lambda: one_way)
+    as_actor(world, kind, scenario)
