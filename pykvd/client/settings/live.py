@@ -164,6 +164,8 @@ class LiveSettings(Generic[M]):
         is_older = found and found.revision < self._valid_at and found.values != self._valid
         # Whoever deletes all fields means their values to go, and those may be secrets.
         if not fields or (is_valid and not is_current):
+            if self._fallback not in stored:
+                return
             write = delete(key)
         elif not is_valid and self._valid is not None and (is_older or not is_current):
             write = put(key, Fallback(self._valid, self._valid_at, digest(fields)).encoded())

@@ -146,16 +146,33 @@ def test_models_with_other_fields_or_laxer_types_do_not_fight_over_a_key(world):
         assert await first_value(client) == Limits(5)
 
 
+async def enable_auth_with_reader(client):
+    for name in ("root", "reader"):
+        await client.auth.add_role(name)
+        await client.auth.add_user(name, "secret")
+        await client.auth.grant_role(name, name)
+    await client.auth.grant_permission("reader", "read", "s/", "s0")
+    await client.auth.enable()
+
+
+def test_a_start_on_deleted_settings_tries_no_write(world, caplog):
+    caplog.set_level("INFO")
+
+    @running(world)
+    async def _(client):
+        await client.put_many({"s/user": "me", "s/password": "secret"})
+        await client.delete("s/", prefix=True)
+        await enable_auth_with_reader(client)
+        async with world.client(2, user="reader", password="secret") as reader:
+            assert await first_value(reader, Login) == Login("me", "secret")
+        assert "cannot update" not in caplog.text
+
+
 def test_a_user_who_may_only_read_starts_with_the_history(world):
     @running(world)
     async def _(client):
         await mistype(client)
-        for name in ("root", "reader"):
-            await client.auth.add_role(name)
-            await client.auth.add_user(name, "secret")
-            await client.auth.grant_role(name, name)
-        await client.auth.grant_permission("reader", "read", "s/", "s0")
-        await client.auth.enable()
+        await enable_auth_with_reader(client)
         async with (
             world.client(2, user="reader", password="secret") as reader,
             reader.settings("s/", Limits) as settings,
