@@ -112,7 +112,7 @@ class Leadership(Generic[L]):
             yield Pause(retry.pause(failures, 1))
 
     def _seconds_left(self, lease: L) -> float:
-        expires = max(self._renewed_until(lease.id), self._session.granted_at + lease.ttl)
+        expires = max(self._renewed_until(lease.id), self._session.ttl_counts_from + lease.ttl)
         return expires - self._grace - self._engine.clock()
 
     def watch_time(self, lease: L) -> Plan[None]:

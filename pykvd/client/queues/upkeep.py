@@ -109,7 +109,8 @@ def outline(
         counting = get(keys.job, prefix=True, count_only=True)
         jobs, *rest = yield from queue.read(counting, *others, deadline=deadline)
         if not jobs.count:
-            return Survey(now, began, jobs, jobs, jobs, jobs, jobs, jobs, rest)
+            empty = jobs  # stands for every range that was not read
+            return Survey(now, began, jobs, empty, empty, empty, empty, empty, rest)
     later = keys.due_at(now + 1)
     jobs, ready, due, delayed, running, workers, *rest = yield from queue.read(
         get(keys.job, prefix=True, count_only=True),

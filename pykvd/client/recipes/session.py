@@ -93,7 +93,7 @@ class Session(Generic[L]):
         self._make = make
         #: The time at which this session sent the request to grant its lease, or to renew it after
         #: a slow grant. The lease lives at least `ttl` seconds from then.
-        self.granted_at = 0.0
+        self.ttl_counts_from = 0.0
         self.ends_with_key = False
         """Whether servers end our own lease when the recipe's key is deleted."""
         self._owed: Revocation | None = None
@@ -127,11 +127,11 @@ class Session(Generic[L]):
         lease = self.lease
         if lease is None or not (self.given or is_kept(lease)):
             self.lease = None
-            self.granted_at = self.engine.clock()
+            self.ttl_counts_from = self.engine.clock()
             timeout = bounded(self.engine, deadline)
             with kept_leases.requesting() as note:
                 granted = yield from leases.grant(self.engine, self.ttl, 0, timeout, note)
-                lease = self._make(*granted, self.granted_at)
+                lease = self._make(*granted, self.ttl_counts_from)
                 self.adopt(lease)
         return lease
 
@@ -152,9 +152,9 @@ class Session(Generic[L]):
         caller must undo the write itself.
         """
         engine = self.engine
-        self.granted_at = self.engine.clock()
+        self.ttl_counts_from = self.engine.clock()
         fields.leases.add(ID=lease_id, TTL=self.ttl)
-        lease = self._make(lease_id, self.ttl, self.granted_at)
+        lease = self._make(lease_id, self.ttl, self.ttl_counts_from)
         # Report the lease to `on_owned`, the hook that gets it revoked if this process dies. Do so
         # before sending the request that grants it, because the process may die before the
         # response.
@@ -176,12 +176,12 @@ class Session(Generic[L]):
                 self.ends_with_key = True
                 # Renew the lease if that is due already: a retry gets the response of the first
                 # attempt, so the lease may have been granted long ago.
-                if (sent := engine.clock()) - self.granted_at > self.ttl / RENEWALS:
+                if (sent := engine.clock()) - self.ttl_counts_from > self.ttl / RENEWALS:
                     yield from leases.renew_once(
                         engine, lease_id, bounded(engine, deadline), self.ttl
                     )
                     # Count the lease's life from this renewal, or it would seem to end soon.
-                    self.granted_at = sent
+                    self.ttl_counts_from = sent
                     self.lease = lease = self._make(lease_id, self.ttl, sent)
             except errors.LeaseNotFound:
                 self._leave()

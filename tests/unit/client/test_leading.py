@@ -20,7 +20,7 @@ def test_an_elected_leader_steps_down_a_grace_period_before_its_unrenewed_lease_
 ):
     clock = Clock()
     session = Session(Engine(Pool("a"), clock=clock), 12, None, None)
-    asked = session.granted_at = clock.now
+    asked = session.ttl_counts_from = clock.now
     clock.now += 2  # the answer to the grant took that long
     lease = SimpleNamespace(id=1, ttl=12, inherited=False, lost=Event())
     lease.let_go = lease.lost.set
