@@ -162,13 +162,13 @@ class LiveSettings(Generic[M]):
         fields = {name: each.value for name, each in stored.items() if name != self._fallback}
         is_current = found is not None and found.replaces == digest(fields)
         is_older = found and found.revision < self._valid_at and found.values != self._valid
-        # Whoever deletes all fields means their values to go, and those may be secrets.
-        if not fields or (is_valid and not is_current):
-            if self._fallback not in stored:
-                return
+        # Keep no value whose key was deleted: it was meant to go, and may be a secret.
+        values = self._valid if (self._valid or {}).keys() <= fields.keys() else None
+        holds_deleted = found and found.values.keys() - fields.keys()
+        if not is_valid and values is not None and (is_older or not is_current):
+            write = put(key, Fallback(values, self._valid_at, digest(fields)).encoded())
+        elif holds_deleted or (is_valid and not is_current):
             write = delete(key)
-        elif not is_valid and self._valid is not None and (is_older or not is_current):
-            write = put(key, Fallback(self._valid, self._valid_at, digest(fields)).encoded())
         else:
             return
         draft = self._unless_changed(stored, self._all_names).then(write)

@@ -182,8 +182,10 @@ def test_an_undo_of_the_prefix_disregards_the_key_with_the_last_valid_values(
             client.compact(client.range(name, prefix=True).revision)
         if accident == "key by key":
             del stored[f"{name}port"]
-            client.delete(f"{name}port")
+            client.put(f"{name}port", "x")
             wait_until(has_saved, "the last valid values")
+            client.delete(f"{name}port")
+            wait_until(lambda: not has_saved(), "the end of the last valid values")
             client.delete(f"{name}user")
         else:
             client.delete(name, prefix=True)

@@ -85,18 +85,52 @@ class Login:
     password: str
 
 
-@pytest.mark.parametrize("deletions", [["s/"], ["s/password", "s/user"]])
-def test_deleting_all_settings_leaves_no_copy_of_their_secrets(world, deletions):
+@dataclass
+class Guest:
+    user: str
+    password: str = ""
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        [("s/", None)],
+        [("s/password", None)],
+        [("s/password", None), ("s/user", None)],
+        [("s/", None), ("s/user", "you")],
+        [("s/user", b"\xff"), ("s/password", None)],
+    ],
+)
+def test_deleting_a_setting_leaves_no_copy_of_its_secret(world, changes):
     @running(world)
     async def _(client):
         await client.put_many({"s/user": "me", "s/password": "secret"})
         async with client.settings("s/", Login) as settings:
-            for key in deletions:
-                await client.delete(key, prefix=key.endswith("/"))
+            for key, value in changes:
+                if value is None:
+                    await client.delete(key, prefix=key.endswith("/"))
+                else:
+                    await client.put(key, value)
                 await asyncio.sleep(1)
             assert settings.value == Login("me", "secret")
         assert await first_value(client, Login) == Login("me", "secret")  # from the history
         assert not fallbacks(world)
+
+
+def test_a_model_that_needs_a_deleted_setting_leaves_the_key_of_one_that_does_not(world):
+    @running(world)
+    async def _(client):
+        await client.put_many({"s/user": "me", "s/password": "secret"})
+        async with client.settings("s/", Login), client.settings("s/", Guest):
+            await client.delete("s/password")
+            await asyncio.sleep(1)
+            await client.put("s/user", b"\xff")
+            await asyncio.sleep(2)
+            revision = world.store.history.revision
+            await asyncio.sleep(10)
+            assert world.store.history.revision == revision
+        await compact(client)
+        assert await first_value(client, Guest) == Guest("me")
 
 
 def test_newer_valid_values_in_the_history_replace_those_of_the_key(world):
