@@ -27,6 +27,8 @@ wait_until(lambda: db._leases.renewed_until(lock.lease.id) > 0)
 assert lock.locked
 db.delete(lock.key)
 wait_until(lambda: not lock.locked)
+# greenlet can crash if an OS thread that waits in gevent wakes while Python exits.
+db.close()
 """
 
 
