@@ -26,6 +26,7 @@ WORKERS := -n 8 $(BY_FILE)
 FEWER_WORKERS := -n 4 $(BY_FILE)
 # The image's Python.
 NEWEST ?= python3.14
+ON_NEWEST := PYTHON=$(NEWEST) VENV=$(VENV)-newest COMPILED=$(VENV)-newest/compiled
 COMPILED ?= build/compiled
 ON_COMPILED := PYTHONSAFEPATH=1 PYTHONPATH="$(CURDIR)/$(COMPILED):$(CURDIR)"
 # Left out are tests that break a rule in the running code, which compiled code does not allow, and
@@ -43,7 +44,7 @@ LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --
 
 .PHONY: help run cluster test integration costly interop long lint format check generate protos twins conformance bench crash sim sim-many fuzz soak audit \
 	recipes recipes-many links hosts full-size release-check lowest unpinned dist compiled compiled-core docs clean
-.PHONY: windows arm64 mutants newest compiled-quick
+.PHONY: windows arm64 mutants newest newest-build compiled-quick
 
 help:
 	@echo "make run          one node on $(CLIENT_URL), data in ./$(DATA_DIR)"
@@ -256,7 +257,11 @@ compiled-core:
 	  tests/simulation/test_simulation.py tests/integration/cluster/test_every_rpc.py"
 
 newest:
-	$(MAKE) test compiled-quick PYTHON=$(NEWEST) VENV=$(VENV)-newest COMPILED=$(VENV)-newest/compiled
+	$(MAKE) test compiled-quick $(ON_NEWEST)
+
+# The release check builds this early, beside other steps.
+newest-build:
+	$(MAKE) $(VENV)-newest/compiled $(ON_NEWEST)
 
 compiled-quick: $(COMPILED) $(VENV)/.test
 	$(COMPILED_PYTEST) -n 3 $(BY_FILE)

@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
 from statistics import median
 
@@ -31,7 +31,7 @@ CPU_BUDGET_S = 4200
 #: With more workers than this on two cores, tests with deadlines fail although nothing is wrong.
 WORKERS = 4
 #: The own folder of the steps that are kept as a whole. The others keep single cases, except
-#: `audit`, whose result depends on the day.
+#: `compile`, which `make` keeps, and `audit`, whose result depends on the day.
 FOLDERS = {
     "newest": "tests/unit",
     "packages": "tests/integration/packaging",
@@ -39,6 +39,13 @@ FOLDERS = {
 }
 #: This step needs an idle machine, so it runs after all others have ended.
 ALONE = "links"
+#: These steps have no deadlines, so they run beside the others, on the CPU that those leave idle.
+BESIDE = ("compile", "simulations")
+#: These steps wait for `compile`: the first tests its build, and the second empties `dist/`.
+AFTER_COMPILE = ("newest", "packages")
+NICE = ("nice", "-n", "19")
+#: A shared machine's speed changes within minutes, so it is measured at this interval.
+SPEED_INTERVAL_S = 5
 GUARANTEES = Path(__file__).with_name("guarantees.txt")
 SLOWEST_FILES = 20
 VIRTUAL_TIME = ("tests/simulation", "tests/unit")
@@ -61,11 +68,9 @@ def steps_of(folder: Path) -> dict[str, list[str]]:
 
     others = ["tests", *(f"--ignore={path}" for path in VIRTUAL_TIME)]
     return {
-        # Simulations take the CPU that other steps leave idle; virtual time makes that safe.
+        "compile": [*NICE, "make", "newest-build"],
         "simulations": [
-            "nice",
-            "-n",
-            "19",
+            *NICE,
             *tests("simulations", 2, "costly and not long", *VIRTUAL_TIME),
             f"--force-timeout={SIMULATION_TIMEOUT_S}",
         ],
@@ -110,7 +115,7 @@ def print_times(folder: Path) -> None:
     print("\nThe slowest files, by the sum of their cases, which overlap:")
     for file, seconds in files.most_common(SLOWEST_FILES):
         print(f"{seconds:7.0f} s  {file}")
-    print("\nThe last run of each step; the simulations run beside the others:")
+    print("\nThe last run of each step; `compile` and `simulations` run beside the others:")
     for times in sorted(folder.glob("*.seconds")):
         print(f"{float(times.read_text()):7.0f} s  {times.stem}")
 
@@ -140,19 +145,22 @@ def main(names: list[str]) -> int:
     # As in CI, a test that skips for a missing program or right has not run.
     os.environ.setdefault("PYKVD_TEST_SKIPS", str(ROOT / ".ci" / "expected-skips"))
     os.environ[SEED_VARIABLE] = SEED
-    chosen = {name: steps[name] for name in names or steps}
+    chosen = {name: command for name, command in steps.items() if name in names or not names}
+    runs: dict[str, Future[bool]] = {}
     with ThreadPoolExecutor(1) as beside, ThreadPoolExecutor(1) as in_turn:
-        runs = [
-            (beside if name == "simulations" else in_turn).submit(run, name, command, folder)
-            for name, command in chosen.items()
-            if name != ALONE
-        ]
-        for each in runs:
-            each.add_done_callback(lambda _: speeds.append(speed()))
+        for name, command in chosen.items():
+            if name in AFTER_COMPILE and "compile" in runs:
+                in_turn.submit(runs["compile"].result)
+            if name != ALONE:
+                lane = beside if name in BESIDE else in_turn
+                runs[name] = lane.submit(run, name, command, folder)
         try:
-            has_passed = all([each.result() for each in runs])  # noqa: C419 - waits for all
+            while wait(runs.values(), SPEED_INTERVAL_S).not_done:
+                speeds.append(speed())
         finally:
+            beside.shutdown(wait=False, cancel_futures=True)
             in_turn.shutdown(cancel_futures=True)
+    has_passed = all(each.result() for each in runs.values())
     if ALONE in chosen:
         has_passed &= run(ALONE, chosen[ALONE], folder)
     print_times(folder)

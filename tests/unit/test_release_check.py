@@ -124,6 +124,18 @@ def test_a_second_run_repeats_only_the_steps_that_failed_and_each_prints_its_tim
     assert said.endswith("The release check has passed.\n")
 
 
+def test_the_build_runs_beside_the_first_steps_and_before_its_tests(tmp_path, monkeypatch):
+    commands = {
+        "compile": ["timeout", "60", "sh", "-c", "until [ -e ran ]; do sleep 0.2; done; >built"],
+        "costly": ["touch", "ran"],
+        "newest": ["test", "-e", "built"],
+    }
+    monkeypatch.setattr(steps, "steps_of", lambda _: commands)
+    monkeypatch.setattr(steps, "ROOT", tmp_path)
+    monkeypatch.setattr(os, "environ", dict(os.environ))
+    assert steps.main([]) == 0
+
+
 def test_a_run_whose_steps_take_more_cpu_than_the_budget_fails(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(steps, "steps_of", lambda _: {"audit": [sys.executable, "-c", ""]})
     monkeypatch.setattr(steps, "ROOT", tmp_path)
