@@ -1,6 +1,6 @@
 """The project's own version and the level of the etcd API it serves."""
 
-VERSION = "0.16.0"
+VERSION = "0.17.0"
 
 #: The etcd version that Maintenance.Status reports, for clients that check it.
 API_VERSION = "3.6.14"

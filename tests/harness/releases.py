@@ -29,6 +29,7 @@ RELEASES = {
     "0.14.0": "00e8f72e",
     "0.14.1": "c59d1aaf",
     "0.15.0": "40a580cf",
+    "0.16.0": "839b85ec",
 }
 HIGHEST_LEVELS = {
     "0.1.0": 1,
@@ -48,6 +49,7 @@ HIGHEST_LEVELS = {
     "0.14.0": 5,
     "0.14.1": 5,
     "0.15.0": 6,
+    "0.16.0": 7,
 }
 FIRST, *_, LAST = RELEASES
 #: The releases that may run in one cluster with today's.

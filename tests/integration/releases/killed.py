@@ -8,7 +8,15 @@ from tests.integration.cluster.cluster import NAMES, QUICK, Cluster, Member, end
 
 FOLDER = REPOSITORY / "tests" / "data" / "killed"
 #: The release that wrote each format.
-WRITERS = {1: "0.2.0", 2: "0.3.0", 3: "0.5.0", 4: "0.6.0", 5: "0.14.1", 6: "0.15.0"}
+WRITERS = {
+    1: "0.2.0",
+    2: "0.3.0",
+    3: "0.5.0",
+    4: "0.6.0",
+    5: "0.14.1",
+    6: "0.15.0",
+    7: "0.16.0",
+}
 
 
 class _Member(Member):
