@@ -3,5 +3,5 @@
 Start reading at `admission`, which admits or refuses each write. `usage` compares the store's size
 with the quota, `alarm` raises and lifts the alarm NOSPACE, `freeing` compacts and defragments, and
 `reserve` preallocates disk space. `history_warning` warns the operator before uncompacted history
-fills the store.
+fills the store, and `history_size` measures it.
 """

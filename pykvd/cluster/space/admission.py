@@ -188,9 +188,16 @@ class Space(PeriodicTask):
         if self._freeing.may_make_room():
             with suppress(TimeoutError):
                 async with asyncio.timeout(WAIT_S):
-                    await self._freeing.compact_for(cost)
+                    await self._freeing.compact_for(cost, self._limit_for(spare=spare))
         if not self._freeing.fits(cost):
             self._exceed_quota(cost, spare=spare)
+
+    def _limit_for(self, *, spare: bool) -> float:
+        """The bytes in use below which a write is accepted; during NOSPACE, no ordinary one is."""
+        limit = self.usage.limit
+        if spare:
+            return max(limit, self._full_at) + max(SPARE_MIN, limit / SPARE_PART)
+        return 0 if self._applier.space_exceeded else limit
 
     def _exceed_quota(self, cost: int, *, spare: bool) -> None:
         """Raise the alarm NOSPACE, and refuse the write unless it may use the spare room."""
@@ -216,9 +223,7 @@ class Space(PeriodicTask):
 
         Free pages count as room, so a compaction gives back what history has taken.
         """
-        limit = self.usage.limit
-        spare = max(SPARE_MIN, limit / SPARE_PART)
-        return self.usage.used + cost < max(limit, self._full_at) + spare
+        return self.usage.used + cost < self._limit_for(spare=True)
 
     def _note_use(self) -> None:
         """Update `_full_at`, the store size that writes which free space may exceed a little.
@@ -276,8 +281,8 @@ class Space(PeriodicTask):
         await self.alarm.check()
 
     async def _check_history(self) -> None:
-        if self.alarm.is_active() and self._backend.size_in_use >= CROWDED * self.usage.limit:
-            await self._freeing.compact_all()
+        if self.alarm.is_active():
+            await self._freeing.compact_for_alarm()
         await self._freeing.compact_if_crowded()
 
     async def _check_disk(self) -> None:

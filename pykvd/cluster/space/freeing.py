@@ -4,6 +4,9 @@ History is *expired* once it is older than the retention, and may then be compac
 *early compaction* drops younger history too, and happens only with --early-compaction. The store's
 *capacity* is its quota, or less if the member also watches the disk and that has less room.
 
+In a full store, history goes early only if that makes enough room: for the write that waits, or to
+end the alarm NOSPACE. Otherwise it stays, so that a mistaken deletion can still be undone.
+
 Invariant: one task at a time compacts, under the lock `_compacting`, and only that task sets
 `holds_writes`, which makes other writes wait.
 """
@@ -14,6 +17,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from pykvd.cluster.space.history_size import compaction_frees
 from pykvd.cluster.space.reserve import SPARE_BYTES, free_bytes
 from pykvd.common.etcd.errors import RpcError
 from pykvd.common.etcd.quota import SHORT
@@ -101,6 +105,11 @@ class Freeing:
         #: The smallest number of bytes in use since history was last compacted to make room.
         self._compacted_to = 0
         self._rest_until = 0.0
+        #: The store's revision, its compact revision, and the bytes that its history could not
+        #: free, at the last measurement that found too little.
+        self._too_little = (0, 0, 0.0)
+        #: Until when `compact_for_alarm` rests after a measurement.
+        self._measures_after = 0.0
 
     def fits(self, cost: int) -> bool:
         """Return whether a write of `cost` bytes fits the quota without a compaction.
@@ -122,9 +131,10 @@ class Freeing:
             return False
         return self._is_sweeping() or self._may_compact(self._expired())
 
-    async def compact_for(self, cost: int) -> None:
+    async def compact_for(self, cost: int, limit: float) -> None:
         """Compact expired history, with --early-compaction also younger, until `cost` bytes fit.
 
+        Younger history goes only if the store and the write together then stay below `limit` bytes.
         Other writes wait meanwhile, so that they do not take the room that is made.
         """
         async with self._compacting:
@@ -138,9 +148,39 @@ class Freeing:
                 for part in (0.5, 1, 1) if self.compacts_early else ():
                     if self._usage.used + cost < SHORT * self._usage.limit:
                         break
-                    await self._compact_early(part)
+                    if await self._would_free(self._usage.used + cost - limit):
+                        await self._compact_early(part)
+                    else:
+                        # Another member may have compacted meanwhile.
+                        await self._wait_for_sweep()
             finally:
                 self.holds_writes = False
+
+    async def compact_for_alarm(self) -> None:
+        """During NOSPACE, compact all history if the file can then shrink enough to end it."""
+        clock = asyncio.get_running_loop().time
+        started = clock()
+        usage = self._usage
+        is_crowded = self._backend.size_in_use >= CROWDED * usage.limit
+        if not is_crowded or self._is_sweeping() or started < self._measures_after:
+            return
+        # The alarm ends below SHORT, after a defragmentation, which must be worth its cost.
+        goal = min(SHORT * usage.limit, usage.size - WORTH * usage.limit)
+        if await self._would_free(usage.used - goal):
+            await self.compact_all()
+        else:
+            self._measures_after = clock() + REST * (clock() - started)
+
+    async def _would_free(self, wanted: float) -> bool:
+        """Whether dropping all history would free `wanted` bytes."""
+        state = (self._store.revision, self._store.compact_revision)
+        *measured_at, lacking = self._too_little
+        if wanted > self._usage.used or (tuple(measured_at) == state and wanted >= lacking):
+            return False
+        if await compaction_frees(self._store, wanted):
+            return True
+        self._too_little = (*state, wanted)
+        return False
 
     def is_crowded(self) -> bool:
         """Return whether the store is so full that it should compact early, before writes stall."""
@@ -149,6 +189,9 @@ class Freeing:
         # A compaction frees its pages gradually. While one is at work, perhaps one that another
         # member has proposed, the size does not yet show whether another is needed.
         if not self.compacts_early or self._compacting.locked() or self._is_sweeping():
+            return False
+        # During NOSPACE `compact_for_alarm` decides, since no ordinary write needs the room.
+        if self._applier.space_exceeded:
             return False
         capacity = self._capacity()
         return used > max(CROWDED * capacity, self._compacted_to + GROWTH * capacity)
@@ -213,6 +256,9 @@ class Freeing:
             with suppress(RpcError):
                 request = rpc.CompactionRequest(revision=revision)
                 await self._proposals.execute(Command.COMPACT, request)
+        await self._wait_for_sweep()
+
+    async def _wait_for_sweep(self) -> None:
         if self._is_sweeping():
             # The wait for the compaction to free its pages fails only if the member is stopping, so
             # ignore that error.

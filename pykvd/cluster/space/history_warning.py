@@ -8,16 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import math
-from itertools import chain, islice
+from itertools import islice
 from sys import getsizeof
 from typing import TYPE_CHECKING
 
-import lmdb
-
 from pykvd.cluster.maintenance.periodic import PeriodicTask
+from pykvd.cluster.space.history_size import STEP_PAUSE_S, STEP_RECORDS, history_bytes
 from pykvd.cluster.space.reserve import free_bytes
 from pykvd.common.logs import get_logger
-from pykvd.store.mvcc.errors import CorruptStoreError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -44,16 +42,10 @@ REMINDER_SHARE = 0.75
 #: The size of the uncompacted history is not measured again until usage has grown by at least this
 #: fraction of all space or memory.
 LEAST_STEP = 0.02
-#: Bytes that each record takes in the store's file beside its data: its id, and LMDB's node.
-RECORD_FILE_BYTES = 22
 #: Bytes of memory that the index takes for each old version of a key.
 RECORD_MEMORY_BYTES = 44
 #: Bytes of memory that the index takes for each key with old versions, without the key's name.
 KEY_MEMORY_BYTES = 160
-#: Records of history that are measured in one step of the event loop.
-STEP_RECORDS = 256
-#: Seconds that the measurement of history pauses between two steps, so that requests are served.
-STEP_PAUSE_S = 0.001
 
 _log = get_logger("quota")
 
@@ -111,7 +103,7 @@ class HistoryWarning(PeriodicTask):
         self._quota = quota or math.inf
         self._compacts_early = compacts_early
         self._memory_use = memory
-        self._space = _Resource(self._in_file)
+        self._space = _Resource(lambda: history_bytes(self._store))
         self._memory = _Resource(self._in_memory)
         #: The store's revision at the last check.
         self._revision = 0
@@ -157,26 +149,6 @@ class HistoryWarning(PeriodicTask):
             history_bytes=history,
             left_bytes=left,
         )
-
-    async def _in_file(self) -> int:
-        """Measure the bytes of history in the store's file; 0 if a compaction intervenes."""
-        store = self._store
-        index = store.index
-        compacted = store.compact_revision
-        size = 0
-        # Measure every old record: live keys and history may differ in size by any factor, so
-        # counting the records would not tell.
-        ids = chain.from_iterable(list(index.past.values()))
-        while step := list(islice(ids, STEP_RECORDS)):
-            try:
-                size += store.backend.size_of(step).total + RECORD_FILE_BYTES * len(step)
-            except (CorruptStoreError, lmdb.Error) as error:
-                _log.warn("cannot measure the history", error=str(error))
-                return 0
-            await asyncio.sleep(STEP_PAUSE_S)
-            if store.index is not index or store.compact_revision != compacted:
-                return 0
-        return size
 
     async def _in_memory(self) -> int:
         """Estimate the bytes that old versions of keys take in the in-memory index."""

@@ -127,6 +127,60 @@ def test_early_compaction_keeps_writes_going_and_warns(serving, caplog, retentio
     assert not logged(caplog, "history is filling")
 
 
+def fill_with_live_keys(client, value):
+    """Fill the store until NOSPACE, with keys in twenty folders of equal size."""
+    step = max(1, len(VALUE) // len(value))
+    with suppress(errors.NoSpace):
+        for batch in range(1000):
+            client.put_many({f"{batch % 20:02}/{batch}/{n}": value for n in range(step)})
+    wait_until(client.maintenance.alarms, "the alarm")
+
+
+def wait_for_checks(monkeypatch):
+    """Wait until the server has twice decided whether to compact."""
+    checks = []
+    check = freeing.Freeing.compact_if_crowded
+
+    async def counted(self):
+        checks.append(await check(self))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(freeing.Freeing, "compact_if_crowded", counted)
+        wait_until(lambda: len(checks) > 2, "the checks")
+
+
+@pytest.mark.parametrize("size", [2100, len(VALUE)])
+def test_a_full_store_keeps_a_deletion_until_dropping_it_ends_the_alarm(serving, monkeypatch, size):
+    monkeypatch.setattr(freeing, "REST", 0)
+    with serving(early_compaction=True) as client:
+        fill_with_live_keys(client, VALUE[:size])
+        before = client.delete("00/", prefix=True).revision - 1
+        client.delete("01/", prefix=True)
+        with pytest.raises(errors.NoSpace):
+            client.put("key", "")
+        wait_for_checks(monkeypatch)
+    with serving(early_compaction=True) as client:
+        wait_for_checks(monkeypatch)
+        assert client.range("00/", prefix=True, revision=before).kvs
+        for folder in range(2, 6):
+            client.delete(f"{folder:02}/", prefix=True)
+        wait_for_room(client)
+
+
+def test_a_write_drops_history_early_only_if_it_then_fits(serving):
+    with serving(early_compaction=True) as client:
+        client.put("orders", "precious")
+        for number in range(int(0.85 * QUOTA / len(VALUE))):
+            client.put(f"live/{number}", VALUE)
+        rewrite(client, 0.5)
+        client.delete("key")
+        compact(client)
+        before = client.delete("orders").revision - 1
+        with pytest.raises(errors.NoSpace):
+            client.put("large", bytes(QUOTA // 4))
+        assert client.get("orders", revision=before)
+
+
 def test_early_compaction_of_a_server_ignores_the_disk(serving, monkeypatch):
     usage = shutil.disk_usage("/")._replace(free=1 << 20)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
