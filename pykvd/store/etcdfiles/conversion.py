@@ -9,6 +9,7 @@ from pathlib import Path
 from struct import Struct
 from typing import BinaryIO
 
+from pykvd.common.levels import Level
 from pykvd.common.pacing import Pacer
 from pykvd.pb.auth_pb2 import Role, User
 from pykvd.pb.etcd_files_pb2 import Lease
@@ -28,12 +29,14 @@ from pykvd.store.mvcc.tables import (
     APPLIED_KEY,
     AUTH_TABLE,
     COMPACT_KEY,
+    FORMAT_KEY,
     LEASE_ID,
     LEASE_TABLE,
     MEMBER_TABLE,
     META_TABLE,
     REMOVED_TABLE,
     ROLE_TABLE,
+    SNAPSHOT_KEY,
     USER_TABLE,
     LeaseRow,
 )
@@ -75,6 +78,9 @@ def fill_store(database: EtcdDatabase, directory: Path, progress: Progress) -> N
                 (table, key): value for key, value in database.table(table)
             }
             environment.write([], [], entries)
+        # Begin with the first format in which each record has a checksum of its own.
+        number = b"%d" % Level.V0_4
+        environment.write([], [], {(META_TABLE, key): number for key in (FORMAT_KEY, SNAPSHOT_KEY)})
         batch: list[tuple[int, bytes]] = []
         size = copied = 0
         for record in database.scan(0, _LAST_ID):
