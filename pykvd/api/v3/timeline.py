@@ -72,6 +72,9 @@ class TimelineService:
             raise RpcError(Code.FAILED_PRECONDITION, UNCERTAIN) from None
         if revision is None:
             raise Failure.COMPACTED.error()
+        # A first start records the time of the restore's revision, and then skips that revision.
+        # The revision at which the cluster began has the same keys.
+        revision = self._store.gaps.resumed_from(revision)
         compacted = self._store.compact_revision
         response = pb.RevisionAtResponse(
             revision=revision,

@@ -70,6 +70,11 @@ class Gaps:
                 return gap.after
         return 0
 
+    def resumed_from(self, revision: int) -> int:
+        """`revision`, or if it was skipped, the revision at which the recovered cluster began."""
+        inside = (gap.restored for gap in self.all if gap.before < revision < gap.after)
+        return next(inside, revision)
+
     def skipped_since(self, revision: int) -> int:
         """How many of the revisions above `revision` were skipped."""
         return sum(max(0, gap.after - 1 - max(gap.before, revision)) for gap in self.all)
