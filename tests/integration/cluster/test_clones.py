@@ -124,6 +124,7 @@ def test_members_that_woke_beside_a_survivor_stay_out_and_can_go_back_to_their_d
     survivor.kill()
     force(survivor)
     put(survivor, b"owner", b"new")
+    given_out = survivor.status().header.revision
     for host in (waiting, joined):
         host.resume()
     for host in (waiting, joined):
@@ -140,6 +141,13 @@ def test_members_that_woke_beside_a_survivor_stay_out_and_can_go_back_to_their_d
     shutil.rmtree(joined.data / "member")
     (joined.data / "member.set-aside-1").rename(joined.data / "member")
     site.run(waiting, joined)
-    survivor.start()
+    leader = site.leader([waiting, joined])
+    (follower,) = {waiting, joined} - {leader}
+    follower.stop()
+    leader.stop()
+    force(leader)
+    follower.wipe()
+    site.run(follower, survivor)
     site.assert_works()
     assert [get(host, b"owner") for host in site] == [b"old"] * 3
+    assert leader.status().header.revision > given_out
