@@ -115,7 +115,7 @@ class Replicator:
         newest = await revision_of(self._source)
         if at > newest:
             problem = f"the destination is at revision {at}, the source at {newest}"
-            if at - newest > BUMP_REVISION // 2:
+            if at > BUMP_REVISION:
                 problem += " (restore a copy with --bump-revision 0, or use --data-dir)"
         elif not (await compare_keys(self._source, self._copy, at))[0]:
             problem = f"source and destination differ at revision {at}"

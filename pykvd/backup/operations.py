@@ -32,7 +32,7 @@ from pykvd.offline.restore import (
     restored_cluster_id,
     usual_bump,
 )
-from pykvd.offline.revision_bump import Bump, amount_beyond
+from pykvd.offline.revision_bump import Bump, usual_amount
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.server.forming.bootstrap import new_cluster
 from pykvd.store.archive import (
@@ -213,8 +213,10 @@ def restore_moment(
             if not is_newest:
                 undone = undone_auth(archive, catalog, parent, done, environment, near=store)
                 done = replace(done, warnings=(*done.warnings, *undone))
-        archived = max(timeline.newest.last for timeline in catalog.timelines)
-        amount = 0 if exact else bump_revision or usual_bump(target, done.revision, archived)
+            archived = max(timeline.newest.last for timeline in catalog.timelines)
+            amount = bump_revision
+            if not (exact or bump_revision):
+                amount = usual_bump(target, environment, done.revision, archived)
         found.append(replace(done, bumped_to=done.revision + amount))
         return Bump(amount, compacts=amount < SMALLEST_BUMP)
 
@@ -263,12 +265,10 @@ def _check_not_started(catalog: Catalog, target: Target, store: Environment, rev
         first = timeline.oldest.first
         bump = first - revision
         if bump % BUMP_REVISION:
-            # A restore raises the revision by a multiple of BUMP_REVISION. `bump` is no such
-            # multiple, so the timeline's cluster has skipped further revisions at its first start.
-            # The cluster id depends only on the revisions that the restore itself skipped, so
-            # compute that number again.
+            # The timeline's cluster has skipped further revisions at its first start. A late member
+            # needs the amount that the restore itself skipped, so compute that amount again.
             earlier = (each.newest.last for each in catalog.timelines if each.newest.last < first)
-            bump = amount_beyond(max(earlier, default=0), revision)
+            bump = usual_amount(store, revision, max(earlier, default=0), alone=False)
         cluster_id = restored_cluster_id(bootstrap, store, revision + bump)
         if timeline.id.cluster_id == cluster_id and revision < revision + bump <= first:
             raise ArchiveError(

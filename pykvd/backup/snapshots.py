@@ -40,8 +40,8 @@ def restore_snapshot(
         path: a snapshot of pykvd or etcd, which may be compressed.
         target: the member to make.
         bump_revision: skip at least this many revisions, and discard the history; 0 does neither.
-            By default the history stays, and at least `BUMP_REVISION` revisions are skipped, but
-            none for a snapshot of etcd.
+            By default the history stays, and the revisions that the old cluster may have used are
+            skipped. A snapshot of etcd skips them only if `target` replaces.
         skip_hash_check: accept a copied data file, which has no checksum.
         max_unpacked_bytes: the most bytes to take from a compressed file.
 

@@ -20,7 +20,13 @@ from pykvd.offline.application import application_stopped, is_applications
 from pykvd.offline.directory import check_links_in
 from pykvd.offline.replaced import record_replaced
 from pykvd.offline.reporting import Progress, RestoreReport
-from pykvd.offline.revision_bump import Bump, amount_beyond, mark_restored, raise_revision
+from pykvd.offline.revision_bump import (
+    Bump,
+    amount_beyond,
+    mark_restored,
+    raise_revision,
+    usual_amount,
+)
 from pykvd.offline.snapshot_file import (
     RestoreError,
     SnapshotHash,
@@ -111,6 +117,10 @@ class Target:
         return self.wal_dir or self.data_dir / layout.MEMBER / layout.WAL
 
 
+def _is_alone(target: Target) -> bool:
+    return len(parse_members(target.initial_cluster)) == 1
+
+
 def has_store(target: Target) -> bool:
     """Whether the target holds a member's store or log, whole or not."""
     return Directory.of(target.data_dir, target.wal_dir).examine().state is not State.EMPTY
@@ -139,10 +149,11 @@ def restore(
     `snapshot` is a file, or the data directory of a stopped etcd; then `from_wal_dir` is the
     directory of its log, if that is separate, and `skip_v2` leaves its v2 keys behind.
 
-    `bump_revision` is added to the newest revision: by default `usual_bump`, but 0 for data of
-    etcd. Clients of the old cluster may have seen revisions after the snapshot's. Revisions that
-    are jumped over count as compacted, so those clients' watches are cancelled instead of missing
-    events. Unless the amount is 0 or the data are etcd's, the revision rises again when the cluster
+    `bump_revision` is added to the newest revision: by default `usual_bump`, but 0 in a
+    migration, that is for a directory of etcd, or a file of etcd unless `target` replaces. Clients
+    of the old cluster may have seen revisions after the snapshot's. Revisions that are jumped over
+    count as compacted, so those clients' watches are cancelled instead of missing events. Except
+    in a migration or with the amount 0, the revision rises again when the cluster
     starts. `mark_compacted` also discards the snapshot's history. `warn` gets a text if `target`
     was to replace a store but had none, if revisions of the replaced store will be used again, or
     if the new files belong to root; for `how_to_bump` see `make_member`.
@@ -155,11 +166,11 @@ def restore(
 
     def fill(store: Path) -> Bump:
         usual = 0
-        is_etcds = True
+        is_migration = True
         if snapshot.is_dir():
             from pykvd.offline.store_import import fill_from_member  # noqa: PLC0415 - slow to import
 
-            alone = len(parse_members(target.initial_cluster)) == 1
+            alone = _is_alone(target)
             fill_from_member(
                 snapshot, from_wal_dir, store, progress, report, skip_v2=skip_v2, alone=alone
             )
@@ -170,10 +181,12 @@ def restore(
                 # Remove the entry that names the archive timeline from which the saved store was
                 # once restored. The new store comes from a snapshot file, not from that archive.
                 environment.write([], [], {(META_TABLE, PARENT_KEY): None})
-                is_etcds = is_etcd(snapshot)
-                if bump_revision is None and not is_etcds:
-                    usual = usual_bump(target, revision_of(environment))
-        return Bump(bump_revision or usual, mark_compacted, is_final=is_etcds)
+                # With --replace, a file of etcd is a backup like any other. What the directory
+                # holds must not matter, because all members must raise the revision alike.
+                is_migration = is_etcd(snapshot) and not target.replaces
+                if bump_revision is None and not is_migration:
+                    usual = usual_bump(target, environment, revision_of(environment))
+        return Bump(bump_revision or usual, mark_compacted, is_final=is_migration)
 
     return make_member(
         target,
@@ -186,20 +199,20 @@ def restore(
     )
 
 
-def usual_bump(target: Target, revision: int, archived: int = 0) -> int:
-    """The amount by which a restore of `revision` raises the revision by default.
+def usual_bump(target: Target, store: Environment, revision: int, archived: int = 0) -> int:
+    """The amount by which a restore raises `store`, which is at `revision`, by default.
 
-    The raised revision lies above `archived`, the highest revision in the backup archive. If the
-    restore replaces the store of a single-member cluster, it also lies above that store's revision.
+    The new cluster begins above `archived`, the highest revision in the backup archive. If the
+    restore replaces the store of a single-member cluster, it also begins above that store.
     With several members the replaced stores are ignored: their revisions may differ, and all
     members must raise the revision by the same amount.
     """
     from pykvd.offline.last_revision import last_revision  # noqa: PLC0415 - slow to import
 
     used = archived
-    if target.replaces and len(parse_members(target.initial_cluster)) == 1:
+    if target.replaces and _is_alone(target):
         used = max(used, last_revision(target.data_dir, target.wal_dir).number)
-    return amount_beyond(used, revision)
+    return usual_amount(store, revision, used, alone=_is_alone(target))
 
 
 def make_member(
@@ -283,7 +296,9 @@ def _make(
                 raise UsageError(f"revision {revision} cannot be bumped by {bump.amount}")
             if bump.amount:
                 raise_revision(environment, revision, bump, report)
-            first = mark_restored(environment, revision + bump.amount, bump)
+            first = mark_restored(
+                environment, revision + bump.amount, bump, alone=_is_alone(target)
+            )
             number = restored_cluster_id(bootstrap, environment, revision_of(environment))
             trim(environment, report)
         bootstrap = bootstrap._replace(identity=bootstrap.identity._replace(cluster_id=number))

@@ -4,12 +4,23 @@ import time
 from typing import NamedTuple
 
 from pykvd.common.formats import BUMP_REVISION
+from pykvd.common.levels import Level
 from pykvd.offline.reporting import RestoreReport
 from pykvd.store.apply.recoveries import Recovery, clock_revision
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.gaps import marker_records
 from pykvd.store.mvcc.integrity.running_crc import Digest
-from pykvd.store.mvcc.tables import COMPACT_KEY, DIGEST_KEY, META_TABLE, RESTORED_KEY
+from pykvd.store.mvcc.tables import (
+    COMPACT_KEY,
+    DIGEST_KEY,
+    FORMAT_KEY,
+    META_TABLE,
+    RECOVERY_KEY,
+    RESTORED_KEY,
+)
+
+#: The amount by which a restore raises the revision if it leaves the rest to the clock.
+SHORT_BUMP = 1000
 
 
 class Bump(NamedTuple):
@@ -36,6 +47,21 @@ def amount_beyond(used: int, revision: int) -> int:
     return BUMP_REVISION * (1 + (max(0, used - revision) + BUMP_REVISION // 2) // BUMP_REVISION)
 
 
+def usual_amount(store: Environment, revision: int, used: int, *, alone: bool) -> int:
+    """Return the default amount for a restored store at `revision`; see `amount_beyond` for `used`.
+
+    After an earlier recovery, revisions lie just behind the clock. Another billion would put the
+    cluster hours ahead of the clock, and a later restore of older data would begin below it. So
+    the amount is then short, and the cluster's first start skips the rest. A member that is
+    `alone` need not agree with others, and so can pass `used` exactly.
+    """
+    used = max(used, revision)
+    skips_at_start = int(dict(store.table(META_TABLE)).get(FORMAT_KEY, b"1")) >= Level.V0_16
+    if skips_at_start and BUMP_REVISION < used < clock_revision(time.time_ns()):
+        return SHORT_BUMP + (used - revision if alone else 0)
+    return amount_beyond(used, revision)
+
+
 def raise_revision(store: Environment, revision: int, bump: Bump, report: RestoreReport) -> None:
     """Raise a restored store's revision, which is `revision` now."""
     bumped = revision + bump.amount
@@ -56,7 +82,7 @@ def raise_revision(store: Environment, revision: int, bump: Bump, report: Restor
     store.write(records, [], {(META_TABLE, DIGEST_KEY): digest.encode()})
 
 
-def mark_restored(store: Environment, bumped: int, bump: Bump) -> int:
+def mark_restored(store: Environment, bumped: int, bump: Bump, *, alone: bool) -> int:
     """Record in a restored store whether its cluster must raise the revision again at its start.
 
     `bumped` is the revision to which the restore has raised the store. Returns the revision at
@@ -66,4 +92,9 @@ def mark_restored(store: Environment, bumped: int, bump: Bump) -> int:
     if not bump.is_floor:
         return bumped
     last = Recovery.stored_in(dict(store.table(META_TABLE)))
-    return last.followed_by(bumped, clock_revision(time.time_ns())).revision
+    clock = clock_revision(time.time_ns())
+    # Several members must store the same, so their clocks have no say here.
+    if last.revision and (bumped < clock if alone else bump.amount == SHORT_BUMP):
+        last = last._replace(revision=0)
+        store.write([], [], {(META_TABLE, RECOVERY_KEY): last.encode()})
+    return last.followed_by(bumped, clock).revision

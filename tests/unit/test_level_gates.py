@@ -26,6 +26,7 @@ from pykvd.cluster.node import feature_level, publisher
 from pykvd.common.etcd.errors import Failure
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.levels import HIGHEST
+from pykvd.offline.revision_bump import usual_amount
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.pb.writes_pb2 import WriteRequest
@@ -36,6 +37,8 @@ from pykvd.store.apply.commands import Command
 from pykvd.store.apply.migration import MIGRATION_FORMAT, MIGRATION_KEY
 from pykvd.store.apply.validate import STORE_REVISION
 from pykvd.store.auth.identity import ITSELF, UNMETERED
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.tables import FORMAT_KEY, META_TABLE
 from tests.harness import eventually
 from tests.harness.levels import release_of
 from tests.harness.server import memory_directory
@@ -357,10 +360,17 @@ async def a_restarted_member_offers_an_identity(level):
 
 
 @gate("Applier._recover", outcomes={6: 1, 7: 10**12})
-def the_revision_of_a_forced_cluster(level):
+def the_revision_of_a_restored_cluster(level):
     with machine_at(level) as machine:
-        machine.apply(Command.PUBLISH, identity_request("2" * 32, replaces=True, skip=Skip(10**12)))
+        machine.apply(Command.PUBLISH, identity_request("2" * 32, skip=Skip(10**12, restored=1)))
         return machine.applier.store.revision
+
+
+@gate("usual_amount", outcomes={6: 10**9, 7: 1000})
+def the_bump_of_a_second_restore(level):
+    with memory_directory() as directory, closing(Environment(directory, sync=False)) as store:
+        store.write([], [], {(META_TABLE, FORMAT_KEY): b"%d" % level})
+        return usual_amount(store, 10**10, 0, alone=True)
 
 
 @gate("FeatureLevel._propose", "FeatureLevel._propose", outcomes={3: False, 4: True})

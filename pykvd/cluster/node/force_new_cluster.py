@@ -32,8 +32,7 @@ def expel_others(storage: Storage, identity: str, time_ns: int, *, holds_level: 
     """Remove all other members, if there are any, and give the cluster the new `identity`.
 
     `time_ns` is the present time, from which the cluster's next revision is computed. With
-    `holds_level` (--hold-level) the cluster's feature level is not raised; below level 7 the
-    revision does not jump.
+    `holds_level` (--hold-level) the cluster's feature level is not raised.
 
     Call it before a node starts on the storage. The ids of the other members can never join again.
     A power failure may leave only some of the new log records on disk; they take effect only when

@@ -14,7 +14,6 @@ from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.cluster_state import Skip, identity_request, split_identity
 from pykvd.store.apply.commands import Command
-from pykvd.store.apply.recoveries import clock_revision
 from pykvd.store.datadir.committer import Committer
 
 _log = get_logger("node")
@@ -66,7 +65,8 @@ class Publisher:
         machine = self._local.machine
         skip = None
         if self._recoveries.is_just_restored:
-            skip = Skip(clock_revision(machine.time_ns()), restored=self._store.revision)
+            clock = self._recoveries.clock_to_propose(machine.time_ns())
+            skip = Skip(clock, restored=self._store.revision)
         await self._publish(identity_request(random_identity(machine.rng), skip=skip))
 
     async def replace_identity(self) -> None:

@@ -30,7 +30,11 @@ def clock_revision(time_ns: int) -> int:
 
 
 class Recovery(NamedTuple):
-    """The revision at which a recovered cluster began, and the `clock_revision` of that moment."""
+    """The revision at which a recovered cluster began, and the `clock_revision` of that moment.
+
+    A restore that relies on the clock sets `revision` to 0, which lifts the minimum that
+    `followed_by` describes (`offline/revision_bump.py`).
+    """
 
     revision: int = 0
     clock: int = 0
@@ -39,6 +43,10 @@ class Recovery(NamedTuple):
     def stored_in(cls, meta: Mapping[bytes, bytes]) -> "Recovery":
         """Read a store's last recovery from its table `meta`; all zeros if it has had none."""
         return cls(*map(int, meta.get(RECOVERY_KEY, b"").split()))
+
+    def encode(self) -> bytes:
+        """Return the value that `stored_in` reads."""
+        return b"%d %d" % self
 
     def followed_by(self, floor: int, clock: int) -> "Recovery":
         """Return the next recovery of the same data; its first revision is `floor` or higher.
@@ -82,6 +90,18 @@ class Recoveries:
         """
         return self._bumped_to == self._store.revision
 
+    def clock_to_propose(self, time_ns: int) -> int:
+        """Return the clock that a just restored member proposes at the wall-clock time `time_ns`.
+
+        If the restore has relied on the clock, and this member's clock is behind the data, the
+        usual minimum takes its place.
+        """
+        clock = clock_revision(time_ns)
+        relies_on_clock = self.last.clock and not self.last.revision
+        if relies_on_clock and clock < self.last.clock:
+            return self._store.revision + BUMP_REVISION
+        return clock
+
     def begin(self, floor: int, clock: int) -> None:
         """Skip to a recovered cluster's first revision, at least `floor`, and record the recovery.
 
@@ -94,7 +114,7 @@ class Recoveries:
             self.last = self.last._replace(revision=before)
         else:
             self._skip_to(self.last.revision)
-        store.backend.set(META_TABLE, RECOVERY_KEY, b"%d %d" % self.last)
+        store.backend.set(META_TABLE, RECOVERY_KEY, self.last.encode())
 
     def _skip_to(self, revision: int) -> None:
         store = self._store

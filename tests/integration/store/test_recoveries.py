@@ -3,8 +3,10 @@
 import json
 import shutil
 import time
-from contextlib import contextmanager
+import warnings
+from contextlib import closing, contextmanager
 from functools import partial
+from itertools import pairwise
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
@@ -15,9 +17,14 @@ from pykvd.backup import BUMP_REVISION, ArchiveError, Target, restore, restore_s
 from pykvd.client import errors
 from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.node import Node
+from pykvd.offline.convert import convert_snapshot
 from pykvd.store.apply.recoveries import clock_revision
-from tests.harness import wait_until
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.errors import CorruptStoreError
+from tests.harness import PYKVD, wait_until
+from tests.harness.damage import store_file
 from tests.harness.levels import release_of
+from tests.harness.releases import released
 from tests.integration.cluster.cluster import clustered
 
 
@@ -33,6 +40,15 @@ def serving(data_dir, **options):
         pykvd.Client(server.endpoint, timeout=60) as client,
     ):
         yield client
+
+
+@contextmanager
+def clock_moved(revisions):
+    """Give the servers that start meanwhile a clock that is ahead by so many revisions."""
+    machine = THIS_MACHINE._replace(time_ns=lambda: time.time_ns() + revisions * 10_000)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("pykvd.server.running.Node", partial(Node, machine=machine))
+        yield
 
 
 @pytest.fixture(params=[6, 7], ids="level {}".format)
@@ -83,11 +99,76 @@ def test_a_restored_cluster_begins_at_its_clock_and_shows_one_restore(snapshot, 
         assert client.put("k", "restarted").revision == revision + 1
 
 
-def test_two_restores_of_a_backup_of_a_young_restored_cluster_differ(snapshot, tmp_path):
-    """Their floor is hours ahead of the clock."""
+def test_restores_within_seconds_rise_whichever_backup_each_takes(snapshot, tmp_path):
+    young = tmp_path / "0.db"
+    sources = [snapshot, young, young, snapshot]
+    revisions = [first_revision(each, tmp_path / str(at)) for at, each in enumerate(sources)]
+    assert all(earlier + 100 < later for earlier, later in pairwise([*revisions, now() + 101]))
+
+
+@pytest.mark.parametrize("snapshot", [7], indirect=True)
+def test_restores_that_replace_or_read_an_archive_stay_behind_the_clock(snapshot, tmp_path):
+    archive, data = tmp_path / "archive", tmp_path / "data"
+    revisions = [first_revision(snapshot, data, backup_to=str(archive))]
+    restore(archive, Target(data_dir=tmp_path / "from the archive"))
+    restore_snapshot(snapshot, Target(data_dir=data, replaces=True))
+    for directory in (tmp_path / "from the archive", data):
+        with serving(directory) as client:
+            revisions.append(client.put("k", "new").revision)
+    assert all(earlier < later for earlier, later in pairwise([*revisions, now()]))
+
+
+@pytest.mark.parametrize("snapshot", [7], indirect=True)
+def test_two_restores_of_data_that_are_ahead_of_the_clock_differ(snapshot, tmp_path):
+    restore_snapshot(snapshot, Target(data_dir=tmp_path / "ahead"))
+    with clock_moved(2 * BUMP_REVISION), serving(tmp_path / "ahead") as client:
+        ahead = client.put("k", "ahead").revision
+        client.maintenance.save_snapshot(tmp_path / "ahead.db")
+    with clock_moved(2 * BUMP_REVISION):
+        first, second = (first_revision(tmp_path / "ahead.db", tmp_path / name) for name in "ab")
+    assert ahead + BUMP_REVISION < first < second - 100
+
+
+@pytest.mark.parametrize("snapshot", [7], indirect=True)
+def test_a_start_with_a_slow_clock_skips_what_the_restore_has_left_to_it(snapshot, tmp_path):
     young = first_revision(snapshot, tmp_path / "young")
-    first, second = (first_revision(tmp_path / "young.db", tmp_path / name) for name in "ab")
-    assert young + BUMP_REVISION < first < second - 100
+    with clock_moved(-BUMP_REVISION):
+        assert first_revision(tmp_path / "young.db", tmp_path / "slow") > young + BUMP_REVISION
+
+
+@pytest.mark.parametrize("snapshot", [7], indirect=True)
+def test_a_file_of_etcd_skips_if_it_is_to_replace_even_nothing(snapshot, tmp_path):
+    file = tmp_path / "etcd.db"
+    convert_snapshot(snapshot, file, lambda *_: None)
+    assert first_revision(file, tmp_path / "migrated") == 3
+    for directory in (tmp_path / "migrated", tmp_path / "new disk"):
+        with warnings.catch_warnings(action="ignore"):
+            restore_snapshot(file, Target(data_dir=directory, replaces=True))
+        before = now()
+        with serving(directory) as client:
+            assert client.put("k", "new").revision > before
+
+
+@pytest.mark.parametrize("snapshot", [7], indirect=True)
+def test_records_from_a_file_of_etcd_have_their_own_checksums_at_once(snapshot, tmp_path):
+    convert_snapshot(snapshot, tmp_path / "etcd.db", lambda *_: None)
+    restore_snapshot(tmp_path / "etcd.db", Target(data_dir=tmp_path / "data"))
+    file = store_file(tmp_path / "data")
+    with closing(Environment(file, readonly=True)) as store:
+        with file.open("r+b") as raw:
+            raw.write(file.read_bytes().replace(b"saved", b"faked"))
+        with pytest.raises(CorruptStoreError):
+            list(store.scan(0, 1 << 90))
+
+
+@pytest.mark.parametrize("snapshot", [7], indirect=True)
+def test_a_time_between_the_backup_and_the_first_start_reads_the_restored_state(snapshot, tmp_path):
+    # The times of revisions are exact to a second.
+    moment = time.time() + 5
+    restore_snapshot(snapshot, Target(data_dir=tmp_path / "data"))
+    with clock_moved(10**6), serving(tmp_path / "data") as client:
+        client.put("k", "new")
+        assert client.get("k", revision=client.revision_at(moment)).value == b"saved"
 
 
 def test_with_a_clock_in_the_past_the_bump_remains(snapshot, tmp_path, monkeypatch):
@@ -128,21 +209,27 @@ def test_three_members_that_are_restored_separately_agree_although_one_is_late(s
         assert cluster.wait_equal() == revision
 
 
-def test_a_late_member_is_told_the_bump_with_which_the_others_left_the_archive(tmp_path):
+@pytest.mark.parametrize("snapshot", [7], indirect=True)
+@pytest.mark.parametrize("bump", [BUMP_REVISION, 1000], ids=["first recovery", "second recovery"])
+def test_a_late_member_is_told_the_bump_with_which_the_others_left_the_archive(
+    snapshot, tmp_path, bump
+):
     archive = tmp_path / "archive"
+    if bump < BUMP_REVISION:
+        restore_snapshot(snapshot, Target(data_dir=tmp_path / "old"))
     with serving(tmp_path / "old", backup_to=str(archive)) as client:
-        client.put("k", "saved")
+        saved = client.put("k", "saved").revision
     (source,) = archive.glob("2-*")
-    moment = {"revision": 2, "timeline": source.name.rpartition("-")[2]}
+    moment = {"revision": saved, "timeline": source.name.rpartition("-")[2]}
     with clustered(flags=[f"--backup-to={archive}"]) as cluster:
         *early, late = cluster
         for member in early:
             restore(archive, target_of(member), **moment)
         start(early)
         wait_until(lambda: len({e.parent for e in archive.glob("*/0*-snapshot-*")}) > 1, "a backup")
-        with pytest.raises(ArchiveError, match=f"add --bump-revision {BUMP_REVISION},"):
+        with pytest.raises(ArchiveError, match=f"add --bump-revision {bump},"):
             restore(archive, target_of(late), **moment)
-        restore(archive, target_of(late), bump_revision=BUMP_REVISION, **moment)
+        restore(archive, target_of(late), bump_revision=bump, **moment)
         late.start()
         assert put(late) == cluster.wait_equal()
 
@@ -171,6 +258,31 @@ def test_a_forced_survivor_repeats_no_revision_that_it_has_missed(tmp_path):
             assert revision > max(missed, known + BUMP_REVISION)
             missed = revision
             survivor.stop()
+
+
+def test_a_forced_survivor_skips_under_a_held_level_and_an_older_release_joins_it(tmp_path):
+    with clustered(("n1", "n2")) as cluster:
+        survivor, lost = cluster
+        survivor.kind = lost.kind = released("0.15.0", tmp_path / "old")
+        cluster.start()
+        put(survivor)
+        lost.kill()
+        survivor.stop()
+        survivor.kind = PYKVD
+        survivor.flags += ("--hold-level",)
+        (survivor.data / "force-new-cluster").touch()
+        before = now()
+        survivor.start()
+        revision = put(survivor)
+        assert revision > before
+        newcomer = cluster.newcomer("n3")
+        newcomer.kind = lost.kind
+        with pykvd.Client(survivor.endpoint, timeout=60) as client:
+            client.cluster.add([newcomer.peer_url], learner=True)
+        newcomer.initial_cluster = f"n1={survivor.peer_url},n3={newcomer.peer_url}"
+        newcomer.start()
+        assert put(survivor) == revision + 1
+        wait_until(lambda: newcomer.status().header.revision == revision + 1, "the same revision")
 
 
 def test_the_v2_index_continues_from_the_new_revision_and_older_waits_get_401(tmp_path):
