@@ -5,7 +5,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-import grpc
+import grpcfrom unittest.mock import patch
+
 import pytest
 
 import pykvd
@@ -78,7 +79,10 @@ def test_a_restored_cluster_starts_at_a_revision_above_all_archived_revisions(si
     with site.serving("two") as client:
         seen = client.put("key", "later").revision
     assert site.restore("latest").revision == seen
-    begun = site.restore("three", three, revision=6).bumped_to
+    # The clock is beyond the archive, so the members leave the rest to their first start.
+    assert site.restore("three", three, revision=6).bumped_to == 1006
+    with patch("pykvd.offline.revision_bump.clock_revision", return_value=0):
+        begun = site.restore("slow clock", three, revision=6).bumped_to
     assert (begun > seen, begun % BUMP_REVISION) == (True, 6)
     # Had the members of that cluster begun to archive, a late one would get another revision.
     archive = Archive.open(site.place)

@@ -28,7 +28,8 @@ NOTE = f"a backup of revision {SAVED} was restored as revision {RESTORED}"
 
 @pytest.fixture(autouse=True)
 def stopped_clock(monkeypatch):
-    monkeypatch.setattr("pykvd.cluster.node.publisher.clock_revision", lambda _: RESTORED)
+    for module in ("store.apply.recoveries", "offline.revision_bump"):
+        monkeypatch.setattr(f"pykvd.{module}.clock_revision", lambda _: RESTORED)
 
 
 @contextmanager
