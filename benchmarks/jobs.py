@@ -1,4 +1,4 @@
-"""Times results, named jobs, the adoption of old items, and listing queues and schedules.
+"""Times results, named jobs, the conversion of old jobs, and listing queues and schedules.
 
 Each row has an input of `--size` times its own factor, and one a hundred times as large. The
 figures are those of the whole input. CPU time is that of the caller and the member.

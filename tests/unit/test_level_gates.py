@@ -43,14 +43,14 @@ from tests.harness import eventually
 from tests.harness.levels import release_of
 from tests.harness.server import memory_directory
 from tests.simulation.simulator.script import Script
-from tests.unit.api.v3.envelopes import IS_FREE, READ, log_index
+from tests.unit.api.v3.envelopes import log_index
 from tests.unit.api.v3.secured import OK, Member, verdict
 from tests.unit.client.virtual_runs import at_level, running
 from tests.unit.pykvctl.provisioning.model import Model
 from tests.unit.pykvctl.provisioning.operator import install
 from tests.unit.store.apply.envelopes import restart, send
-from tests.unit.store.apply.machine import Machine, delete_op, put_op
-from tests.unit.store.apply.picks import CLAIM, picked
+from tests.unit.store.apply.machine import Machine, put_op
+from tests.unit.store.apply.picks import picked
 from tests.unit.store.apply.quotas import NO_SPACE, grow, limit
 from tests.unit.store.apply.takes import MOVING
 from tests.unit.store.archive import cluster as archiving
@@ -133,27 +133,14 @@ async def an_identified_write(level):
         return await refusal_of(member, lambda: member.write("", "Writes.Put", put))
 
 
-@gate(
-    "WritesService._unwrapping",
-    outcomes={
-        4: ["pick needs a known order", OK, FULL],
-        5: [OK, Failure.REQUEST_TOO_LARGE.text, OK],
-    },
-)
-async def a_look_and_a_large_pick_and_the_proposers_spare_room(level):
-    async with member_at(level, max_request_bytes=1000) as member:
-        await member.root("KV.Put", key=b"q/" + b"x" * 600)
-        txn = partial(member.write, "", "Writes.Txn", pick="BY_KEY")
-        look = await refusal_of(
-            member, partial(txn, rpc.TxnRequest(compare=[IS_FREE], success=[READ]))
-        )
-        large = verdict(await txn(rpc.TxnRequest(success=[READ, put_op(b"c/", bytes(600))])))
+@gate("WritesService._unwrapping", outcomes={4: FULL, 5: OK})
+async def the_proposers_spare_room(level):
     async with member_at(level, quota_backend_bytes=1) as member:
         assert verdict(await member.start("", "KV.Put", key=b"k")) == FULL
         await eventually(lambda: member.node.applier.alarms, "the alarm")
         request = rpc.TxnRequest(success=[put_op(b"k")])
         txn = partial(member.write, "", "Writes.Txn", request, spare_room=True)
-        return [look, large, await refusal_of(member, txn)]
+        return await refusal_of(member, txn)
 
 
 @gate("WritesService._take", outcomes={6: "this request needs feature level 7", 7: OK})
@@ -260,31 +247,16 @@ def the_pick_beside_a_claim_without_a_lease(level):
     with machine_at(level) as machine:
         machine.put(b"q/1")
         machine.put(b"c/1")
-        return picked(machine, WriteRequest.BY_KEY)[0]
+        return picked(machine, WriteRequest.BY_KEY)
 
 
-@gate("Picker.decides_conflicts", outcomes={5: [b"q/1", b"c/1"], 6: []})
+@gate("Picker._decides_conflicts", outcomes={5: [b"q/1", b"c/1"], 6: []})
 def the_pick_beside_a_delay_outside_the_template(level):
     with machine_at(level) as machine:
         machine.grant(7)
         machine.put(b"q/1")
         machine.put(b"__delays/q/1", lease=7)
-        return picked(machine, WriteRequest.BY_KEY)[0]
-
-
-@gate("_is_valid", outcomes={5: "pick needs a known order", 6: OK})
-async def a_look_without_a_comparison(level):
-    async with member_at(level) as member:
-        look = rpc.TxnRequest(success=[READ])
-        return await refusal_of(member, lambda: member.write("", "Writes.Txn", look, pick="BY_KEY"))
-
-
-@gate("_is_valid", outcomes={5: "pick needs a known order", 6: OK})
-async def a_pick_with_a_deletion(level):
-    async with member_at(level) as member:
-        both = rpc.TxnRequest(compare=CLAIM.compare, success=[*CLAIM.success, delete_op(b"old")])
-        fields = {"pick": "BY_KEY", "deletions": 1}
-        return await refusal_of(member, lambda: member.write("", "Writes.Txn", both, **fields))
+        return picked(machine, WriteRequest.BY_KEY)
 
 
 @gate("Queue.has_member_support", outcomes={6: 0, 7: 1})

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from pykvd.client import errors
 from pykvd.client.core.engine import prefix_of
-from pykvd.client.history import history
+from pykvd.client.history import conversions, history
 from pykvd.client.history.accidents import FAR_MORE, Deletions
 from pykvd.client.history.replaying import compact_revision, replay_of_prefix
 from pykvd.client.inputs import requests
@@ -70,18 +70,23 @@ class Choice:
     def _read(self, progress: Progress) -> Plan[Deletions]:
         engine = self._engine
         timeout = self._timeout
+        converted: set[int] = set()
         while True:
             keys = requests.range_request(self._prefix, prefix=True, count_only=True)
             self._compacted = yield from compact_revision(engine, keys, timeout)
             keys.revision = self._compacted or 1
             try:
-                deletions = Deletions((yield from calls.range_(engine, keys, timeout)).count)
+                count = (yield from calls.range_(engine, keys, timeout)).count
+                deletions = Deletions(count, converted)
                 replay = yield from replay_of_prefix(engine, self._prefix, timeout, progress)
                 yield from replay.run(self._compacted + 1, deletions.take, prev_kv=True)
+                found = yield from conversions.among(engine, deletions.of_old_jobs, timeout)
             # Another compaction has happened during the search, so start over.
             except errors.Compacted:
                 continue
-            return deletions
+            if not found:
+                return deletions
+            converted |= found
 
     def own(self) -> int:
         """The revision at which this client has just deleted the prefix; else 0."""

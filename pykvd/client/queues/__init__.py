@@ -31,5 +31,5 @@ Two rules make the moves safe:
 
 Commands such as `pykvctl undo` and `pykvctl import` write keys without regard to markers. So
 workers delete a marker that has no payload, and give a new marker to a payload that has none.
-`adoption` converts the jobs that releases up to 0.15.0 have stored to this layout.
+`conversion` moves the jobs of releases up to 0.15.0, and the keys of an inbox, into this layout.
 """

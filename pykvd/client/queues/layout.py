@@ -16,9 +16,7 @@ change of state *moves* the marker: one Txn deletes it and puts it into another 
 | `result/ID`        | what the job's handler has returned, with a time to live       |
 
 An ID is a priority in five digits, a slash, a TIME, and 15 random digits. A TIME is 19 digits of
-Unix nanoseconds. So an ID ends in 34 digits. That matters to workers of 0.15.0: one that serves the
-queue `a` takes the keys under `a/` as jobs, but ignores those in subfolders that end in 34 digits.
-So it does not take the jobs of the queue `a/b`.
+Unix nanoseconds.
 """
 
 from __future__ import annotations
@@ -93,7 +91,7 @@ class Record(NamedTuple):
     """
     name: bytes | None = None
     old_key: bytes | None = None
-    """If 0.15.0 or earlier stored the job, under the key `NAME/ITEM`, that ITEM; see `adoption`."""
+    """If 0.15.0 or earlier stored the job, under the key `NAME/ITEM`, that ITEM; see `old_jobs`."""
     since: int = 0
     """When the job became ready, in Unix nanoseconds; 0 means the TIME in its ID."""
 

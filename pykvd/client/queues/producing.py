@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.client import errors
 from pykvd.client.core import methods
@@ -44,6 +44,16 @@ if TYPE_CHECKING:
     from pykvd.client.inputs.arguments import Data
     from pykvd.common.clocks import Duration
     from pykvd.pb import rpc_pb2 as rpc
+
+
+class Name(NamedTuple):
+    """The key `name/NAME`, as it was read."""
+
+    revision: int = 0
+    """When a value was last put with this name; 0 if the key does not exist."""
+    job_id: bytes = b""
+    has_job: bool = False
+    """Whether the job with that ID exists."""
 
 
 class Producer:
@@ -81,14 +91,6 @@ class Producer:
         operation = Operation(request_txn=request)
         return ItemPut(self._keys.job + job_id, operation, prefix_of(self._engine))
 
-    def add(self, data: bytes, record: Record, also: Draft, deadline: float) -> Plan[bytes | None]:
-        """Add a job in one Txn with `also`; return its key, or None if `also`'s conditions fail."""
-        due = yield from self._queue.due_after(self._delay, deadline)
-        (job_id,) = yield from self._next_ids(1, deadline)
-        draft = Draft().then(*self._adding(job_id, data, record, due).success)
-        draft.request.MergeFrom(also.request)
-        return self._keys.job + job_id if (yield from self._queue.commit(draft, deadline)) else None
-
     def _put(self, data: bytes, deadline: float) -> Plan[bytes]:
         engine = self._engine
         due = yield from self._queue.due_after(self._delay, deadline)
@@ -105,28 +107,62 @@ class Producer:
         return self._keys.job + job_id
 
     def _put_named(self, data: bytes, name: bytes, deadline: float) -> Plan[bytes]:
-        while not (key := (yield from self.try_named(data, Record(name=name), Draft(), deadline))):
+        while True:
+            found = yield from self.read_name(name, deadline)
+            job_id, draft = yield from self.named(data, Record(name=name), found, deadline)
+            if (yield from self._queue.commit(draft, deadline)):
+                return self._keys.job + job_id
             if self._engine.clock() >= deadline:
                 raise errors.DeadlineExceeded("others have kept changing the job with this name")
-        return key
 
-    def try_named(
-        self, data: bytes, record: Record, also: Draft, deadline: float
-    ) -> Plan[bytes | None]:
-        """Add or update the job with the name in `record`, in one Txn with `also`.
+    def read_name(self, name: bytes, deadline: float | None) -> Plan[Name]:
+        """Read who has a name."""
+        (found,) = yield from self._queue.read(get(self._keys.name + name), deadline=deadline)
+        if not found:
+            return Name()
+        reading = get(self._keys.job + found[0].value, keys_only=True)
+        (job,) = yield from self._queue.read(reading, deadline=deadline)
+        return Name(found[0].mod_revision, found[0].value, bool(job))
 
-        Returns its key; None if the job has changed meanwhile, or the conditions of `also` fail.
+    def named(
+        self,
+        data: bytes,
+        record: Record,
+        name: Name,
+        deadline: float | None,
+        *,
+        lease: int = 0,
+        new_id: bytes = b"",
+    ) -> Plan[tuple[bytes, Draft]]:
+        """Return the ID and the Txn that add or update the job with the name in `record`.
+
+        The Txn fails if the name's job has changed. A new job's payload gets the `lease`, and
+        `new_id` if that is given.
         """
         assert record.name is not None
-        job_id, is_free = yield from holder_of(self._queue, record.name, deadline)
-        if job_id is None:
-            is_free.request.MergeFrom(also.request)
-            return (yield from self.add(data, record, is_free, deadline))
-        draft = yield from self._updating(job_id, data, record, deadline)
-        draft.request.MergeFrom(also.request)
-        return self._keys.job + job_id if (yield from self._queue.commit(draft, deadline)) else None
+        keys = self._keys
+        if name.has_job:
+            job_id = name.job_id
+            draft = yield from self._updating(job_id, data, record, deadline)
+        else:
+            due = yield from self._queue.due_after(self._delay, deadline)
+            job_id = new_id or (yield from self._next_ids(1, deadline))[0]
+            payload, *others = self._pairs(job_id, data, record, due)
+            draft = Draft().then(put(*payload, lease=lease or None), *(put(*x) for x in others))
+            if name.job_id:
+                draft.when(version(keys.job + name.job_id) == 0)
+        return job_id, draft.when(mod_revision(keys.name + record.name) == name.revision)
 
-    def _updating(self, job_id: bytes, data: bytes, record: Record, deadline: float) -> Plan[Draft]:
+    def add(self, data: bytes, record: Record, also: Draft, deadline: float) -> Plan[bool]:
+        """Add a job in one Txn with `also`; False if the conditions of `also` fail."""
+        (job_id,) = yield from self._next_ids(1, deadline)
+        draft = Draft().then(*self._adding(job_id, data, record, 0).success)
+        draft.request.MergeFrom(also.request)
+        return bool((yield from self._queue.commit(draft, deadline)))
+
+    def _updating(
+        self, job_id: bytes, data: bytes, record: Record, deadline: float | None
+    ) -> Plan[Draft]:
         """Build the Txn that replaces an existing named job's payload, delay and attempt count."""
         assert record.name is not None
         keys = self._keys
@@ -191,24 +227,3 @@ class Producer:
 
     def _adding(self, job_id: bytes, data: bytes, record: Record, due: int) -> rpc.TxnRequest:
         return batches.transaction_of(self._pairs(job_id, data, record, due), batches.MAX_OPS)
-
-
-def holder_of(
-    queue: Queue, name: bytes, deadline: float | None
-) -> Plan[tuple[bytes | None, Draft]]:
-    """Return the ID of the job with this name, or None, and a Txn that guards taking the name.
-
-    The Txn has conditions but no operations. If the ID is None, the caller can add a job with the
-    name under those conditions: they fail if another job has got the name since this read.
-    """
-    key = queue.keys.name + name
-    (found,) = yield from queue.read(get(key), deadline=deadline)
-    is_free = Draft().when(mod_revision(key) == (found[0].mod_revision if found else 0))
-    if found:
-        # The name's key may be stale: a user can delete a job's key and leave the name behind.
-        job_key = queue.keys.job + found[0].value
-        (job,) = yield from queue.read(get(job_key, keys_only=True), deadline=deadline)
-        if job:
-            return found[0].value, is_free
-        is_free.when(version(job_key) == 0)
-    return None, is_free

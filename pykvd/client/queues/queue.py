@@ -17,7 +17,7 @@ from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
-from pykvd.client.queues.layout import NANOSECONDS, Keys, Marker, priority_text
+from pykvd.client.queues.layout import NANOSECONDS, Keys, Marker
 from pykvd.client.recipes import waiting
 from pykvd.client.services import expiring, paging
 from pykvd.client.services.cancellation import bounded
@@ -46,8 +46,6 @@ MOVES_AT_ONCE: Final = 64
 etcd allows a nested Txn only that limit minus the number of operations in the outer Txn. So the
 other half is left for the operations of a move.
 """
-FIRST_PRIORITY: Final = priority_text(0)
-"""The priority of all jobs in a queue without priorities."""
 
 
 @dataclass
@@ -77,7 +75,7 @@ class Queue:
     """A queue or priority queue.
 
     Its own keys lie under `NAME#/`. With `inbox`, keys that programs write directly under `NAME/`
-    become its jobs too (see `adoption`).
+    become its jobs too (see `inbox`).
     """
 
     def __init__(
@@ -166,6 +164,7 @@ class Queue:
         deadline: float | None = None,
         *,
         is_repeatable: bool = True,
+        spare_room: bool = True,
         in_doubt: Callable[[], None] | None = None,
     ) -> Plan[TxnResult]:
         """Commit a move, which may slightly exceed the storage quota.
@@ -184,34 +183,38 @@ class Queue:
             request,
             timeout,
             one_lease=True,
-            spare_room=True,
+            spare_room=spare_room,
             in_doubt=in_doubt,
         )
         return txn_result(request, response)
 
     def commit_moves(
-        self, drafts: Sequence[Draft], deadline: float | None = None
+        self, drafts: Sequence[Draft], deadline: float | None = None, *, spare_room: bool = True
     ) -> Plan[list[bool | Exception]]:
         """Commit independent moves in few writes; return whether each one's conditions held.
 
         For a move that does not fit a request or the store, the list has the error instead.
+        Without `spare_room`, a full store raises NoSpace.
         """
         if not drafts:
             return []
         if len(drafts) <= MOVES_AT_ONCE:
             try:
-                if len(drafts) == 1:
-                    return [(yield from self.commit_move(drafts[0], deadline)).succeeded]
-                done = yield from self.commit_move(Draft().then(*map(nested, drafts)), deadline)
-                return [bool(each) for each in done.responses]
+                whole = drafts[0] if len(drafts) == 1 else Draft().then(*map(nested, drafts))
+                done = yield from self.commit_move(whole, deadline, spare_room=spare_room)
+                return [*map(bool, [done] if len(drafts) == 1 else done.responses)]
             except (errors.EtcdError, ValueError) as error:
-                if not does_not_fit(error):
+                if not does_not_fit(error) or (
+                    isinstance(error, errors.NoSpace) and not spare_room
+                ):
                     raise
                 if len(drafts) == 1:
                     return [error]
         half = len(drafts) // 2
-        first = yield from self.commit_moves(drafts[:half], deadline)
-        return first + (yield from self.commit_moves(drafts[half:], deadline))
+        first = yield from self.commit_moves(drafts[:half], deadline, spare_room=spare_room)
+        return first + (
+            yield from self.commit_moves(drafts[half:], deadline, spare_room=spare_room)
+        )
 
 
 def does_not_fit(error: Exception) -> bool:

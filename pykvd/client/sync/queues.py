@@ -307,7 +307,7 @@ class _Taking:
         Delete a dead letter's key to drop it.
         """
         limit = arguments.integer("limit", limit, 0)
-        return self._runner.run(dead_letters.read(self._queue, limit))
+        return self._runner.run(inspection.failed(self._queue, limit))
 
     def put_back(self, item: KeyValue) -> bool:
         """Requeue a dead letter as a new job, with the same `name` and its attempts reset.

@@ -92,11 +92,6 @@ class Receipts:
             raise RpcError(code, receipt[body_at:].decode())
         return StoredResponse(revision, receipt[body_at:])
 
-    def has(self, write: WriteRequest) -> bool:
-        """Return whether a write is a retry of its writer's last applied write."""
-        receipt = self._all.get(write.writer)
-        return receipt is not None and _HEAD.unpack_from(receipt)[1] == write.sequence
-
     def add(self, write: WriteRequest, user: bytes, code: int, revision: int, body: bytes) -> None:
         """Store a write's outcome for its retries, in place of its writer's previous outcome."""
         self.count += 1

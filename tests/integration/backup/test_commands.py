@@ -90,16 +90,16 @@ def test_prefix_restore_warns_that_a_restored_delayed_job_of_an_old_release_is_a
 ) -> None:
     with pykvd.client.Client(backups.server.endpoint) as client:
         queue = client.queue("jobs")
-        client.put(old_queues.item_key(b"jobs"), "waiting")
+        client.put("jobs/data", "no job")
         job = old_queues.put_delayed(client, b"jobs", "tomorrow").decode()
         into = ("--into", backups.server.endpoint, f"--revision={backups.archived()}")
         queue.clear()
-        for more, verb in ((["--dry-run"], "would be"), ([], "is")):
+        for more in (["--dry-run"], []):
             _, err, _ = backups.run(
                 "backup", "restore", backups.place, *into, "--prefix=jobs/", *more
             )
-            assert err.splitlines()[1:] == [f'Warning: the delayed job "{job}" {verb} free at once']
-        assert queue.counts().waiting == 2
+            assert f'lose their delays, and can run at once: 1, such as "{job}"' in err
+        assert queue.counts().waiting == 1
 
 
 def test_restoring_a_prefix_that_also_matches_sibling_keys_needs_the_any_prefix_flag(

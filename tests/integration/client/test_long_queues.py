@@ -14,8 +14,6 @@ from pykvd.store.apply.commands import Command
 from pykvd.store.auth.identity import ITSELF
 from tests.harness import wait_until
 from tests.unit.api.v3.secured import secured
-from tests.unit.store.apply.machine import range_op
-from tests.unit.store.apply.picks import FREE
 
 
 @contextmanager
@@ -89,9 +87,7 @@ def test_taking_a_queue_item_costs_the_same_in_short_and_long_queues(
 
 
 @pytest.mark.parametrize("count", [4000, pytest.param(100_000, marks=pytest.mark.long)])
-async def test_a_put_is_not_starved_when_thousands_of_delayed_queue_jobs_become_due_at_once(
-    tmp_path, count
-):
+async def test_a_put_is_not_starved_when_thousands_of_leases_end_at_once(tmp_path, count):
     """The writer shares the member's loop, so no thread's luck decides what passes it."""
     async with secured(tmp_path) as member:
         applier = member.node.applier
@@ -100,15 +96,12 @@ async def test_a_put_is_not_starved_when_thousands_of_delayed_queue_jobs_become_
             for key, lease in ((b"q/%d" % number, 0), (b"c/%d" % number, number)):
                 applier.apply(Command.PUT, rpc.PutRequest(key=key, lease=lease), ITSELF)
             await asyncio.sleep(0)
-        look = rpc.TxnRequest(compare=[FREE], success=[range_op(b"q/")])
-        assert not (await member.write("root", "Writes.Txn", look, pick="BY_KEY")).responses
         for lease in applier.lessor.leases.values():
             applier.lessor._run_until(lease, 0)
         member.node.leader.leases.expire()
         while applier.lessor.leases:
             before = applier.store.revision
             assert (await member.root("KV.Put", key=b"k")).header.revision - before <= 1001
-        assert (await member.write("root", "Writes.Txn", look, pick="BY_KEY")).responses
 
 
 def fill(client):

@@ -9,16 +9,11 @@ from contextlib import suppress
 import pytest
 
 import pykvd
-from pykvd.client import PermissionDenied, delete, put, value
-from pykvd.client.core import methods
-from pykvd.client.core.identity import Extension
-from pykvd.client.errors import InvalidArgument
-from pykvd.common.etcd.queue_keys import FREE_ITEMS
+from pykvd.client import PermissionDenied, put
+from pykvd.common.etcd.queue_keys import QUEUE_WORK
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.pb.writes_pb2 import WriteRequest
 from tests.harness import Client, WatchStream, running, wait_until
 from tests.harness.methods import HASH
-from tests.harness.old_queues import item_key
 from tests.harness.releases import released
 
 
@@ -98,37 +93,6 @@ def test_concurrent_queue_workers_claim_each_job_exactly_once(app, name):
     with ThreadPoolExecutor(6) as pool:
         assert sorted(pool.map(work, range(24))) == list(range(24))
     assert not app.count(f"app/{name}", prefix=True)
-
-
-def pick(client, order=WriteRequest.BY_KEY, **txn):
-    extension = Extension(WriteRequest(pick=order))
-    call = client._engine.call(methods.TXN, rpc.TxnRequest(**txn), extension=extension)
-    return client._runner.run(call)
-
-
-def test_the_server_side_dequeue_rpc_refuses_malformed_and_unauthorized_requests(tmp_path):
-    options = {"listen_client_urls": [], "listen_peer_urls": [], "bcrypt_cost": 4}
-    with (
-        pykvd.serve(pykvd.Config(data_dir=tmp_path / "data", **options)) as server,
-        pykvd.Client(transport=server.transport(), user="root", password="secret") as root,
-        pykvd.Client(transport=server.transport(), user="app", password="secret") as app,
-    ):
-        take = delete("q/")
-        for wrong in (
-            {"order": 9, "success": [take]},
-            {"success": [take], "failure": [take]},
-            {"success": [take], "compare": [value("c/") == ""]},
-            {"success": [delete("q/", prefix=True)]},
-            {"success": [take, put("q/", "")]},
-            {"success": [take, rpc.RequestOp()]},
-            {"success": [take] * 5},
-        ):
-            with pytest.raises(InvalidArgument):
-                pick(root, **wrong)
-        lock_up(root)
-        root.auth.grant_permission("app", "readwrite", "q/")
-        with pytest.raises(PermissionDenied):  # not "empty", which would tell something
-            pick(app, success=[take])
 
 
 @pytest.mark.parametrize(("which", "rest"), [("queue", ()), ("priority_queue", (7,))])
@@ -254,7 +218,7 @@ def test_a_deleted_delayed_queue_job_restored_by_undo_keeps_its_delay(client, na
 def test_an_idle_worker_is_woken_when_its_member_installs_a_snapshot():
     config = pykvd.Config(snapshot_count=10, snapshot_catchup_entries=2)
     idle = rpc.WatchCreateRequest(
-        key=b"q/", range_end=b"q0", start_revision=2, filters=[FREE_ITEMS]
+        key=b"q#/", range_end=b"q#0", start_revision=2, filters=[QUEUE_WORK]
     )
     with pykvd.serve_cluster(3, config) as cluster:
         leader = cluster.leader()
@@ -265,11 +229,11 @@ def test_an_idle_worker_is_woken_when_its_member_installs_a_snapshot():
             with pykvd.Client(leader.endpoint, timeout=60) as client:
                 for _ in range(3):
                     for _ in range(20):
-                        client.put(item_key(b"q"), "job")
+                        client.queue("q").put("job")
                     for each in (leader, other):  # commits the store, so that the log can be cut
                         with Client(each.endpoint) as member:
                             member.call(HASH, None)
             cluster.heal()
             stream.wait(lambda: stream.events(0), "a wake-up")
-            # The changes of the log would have named an item.
+            # The changes of the log would have named a job.
             assert stream.events(0)[0].kv.key == b""

@@ -109,13 +109,11 @@ def test_revert_to_a_compacted_revision_raises_and_names_the_oldest_available_re
 
 def test_revert_reports_restored_delayed_jobs_of_old_releases_that_become_available_at_once(app):
     queue = app.queue("jobs")
-    app.put(old_queues.item_key(b"jobs"), "today")
+    app.put(today := old_queues.item_key(b"jobs"), "today")
     delayed = old_queues.put_delayed(app, b"jobs", "tomorrow")
     good = app.delete("", prefix=True).revision - 1
-    assert (app.revert("jobs/", revision=good).freed_early, queue.counts().waiting) == (
-        [delayed],
-        2,
-    )
+    assert app.revert("jobs/", revision=good).old_jobs == [today, delayed]
+    assert queue.counts().waiting == 2
 
 
 def test_revert_skips_a_concurrently_written_key_until_it_is_run_again(

@@ -627,17 +627,17 @@ def test_undo_reports_queue_jobs_that_lose_their_delay(app, deleted):
     retried, lease = old_queues.item_key(b"jobs"), shop.lease(600)
     shop.put(retried, "retried")
     shop.put(b"__claims/" + retried, "delayed", lease=lease)
-    shop.put(old_queues.item_key(b"jobs"), "waiting")
+    shop.put("jobs/data", "no job")
     delayed = [b"shop/" + retried, b"shop/" + old_queues.put_delayed(shop, b"jobs", "tomorrow")]
     app.delete(deleted, prefix=True)
-    assert app.undo(deleted, prefix=True, dry_run=True).freed_early == delayed
+    assert app.undo(deleted, prefix=True, dry_run=True).old_jobs == delayed
     done = app.undo(deleted, prefix=True)
-    assert (done.freed_early, queue.counts().waiting) == (delayed, 3)
-    assert pickle.loads(pickle.dumps(done)).freed_early == delayed
+    assert (done.old_jobs, queue.counts().waiting) == (delayed, 2)
+    assert pickle.loads(pickle.dumps(done)).old_jobs == delayed
     _revision, _changes, _skipped, _lease_ended = done
     cancelled = old_queues.put_delayed(shop, b"jobs", "cancelled")
     queue.cancel(cancelled)
-    assert app.undo(b"shop/" + cancelled).freed_early == [b"shop/" + cancelled]
+    assert app.undo(b"shop/" + cancelled).old_jobs == [b"shop/" + cancelled]
 
 
 @pytest.mark.parametrize("ttl", [None, 300])
@@ -683,4 +683,4 @@ def test_undo_by_a_prefix_restricted_user_reports_restored_queue_jobs_that_lose_
         job = b"/shop/" + old_queues.put_delayed(app, b"jobs", "tomorrow")
         revision = accident(app)
         assert tenant.history("/shop/", prefix=True)[-1].revision == revision
-        assert tenant.undo("/shop/", prefix=True).freed_early == [job]
+        assert tenant.undo("/shop/", prefix=True).old_jobs == [job]

@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import json
-import os
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
-import grpc
 import pytest
 
-from pykvd.common.levels import HIGHEST
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.pb.writes_pb2 import Ticket, WriteRequest
-from tests.harness import PYKVD, Client, Failure, frozen, running, wait_until
+from tests.harness import PYKVD, Client, Failure, frozen, running
 from tests.harness import methods as m
 from tests.integration.cluster.cluster import clustered
-from tests.integration.cluster.metrics import metric
 from tests.integration.cluster.requests import get, put
 
 if TYPE_CHECKING:
@@ -94,37 +89,3 @@ def test_puts_with_ignore_value_count_the_stored_value_toward_the_raft_entry_siz
         for each in calls:
             each.result()
         assert client.call(m.STATUS).raftIndex - before >= 64 // 8
-
-
-def test_a_server_side_dequeue_that_would_write_more_than_the_request_limit_is_refused(
-    two: Cluster,
-) -> None:
-    """Or each pick of the last one's key could make a longer one."""
-    member = two["n1"]
-    put(member, b"q/" + b"n" * 3_000_000, b"")
-    with Client(member.endpoint) as client:
-
-        def call(method: str, request: bytes) -> bytes:
-            return client.channel.unary_unary(f"/pykvdpb.Writes/{method}")(request, timeout=60)
-
-        def pick(*puts: rpc.PutRequest) -> Failure | None:
-            ticket = Ticket.FromString(call("Begin", b""))
-            item = rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=b"q/"))
-            template = rpc.TxnRequest(success=[item, *(rpc.RequestOp(request_put=x) for x in puts)])
-            write = WriteRequest(epoch=ticket.epoch, since=ticket.since, writer=os.urandom(16))
-            write.request, write.pick = template.SerializeToString(), WriteRequest.BY_KEY
-            write.max_bytes = 1 << 40  # not for the client to say
-            try:
-                call("Txn", write.SerializeToString())
-            except grpc.RpcError as error:
-                return Failure.of(error)
-            return None
-
-        wait_until(lambda: metric(member, "pykvd_feature_level") == HIGHEST, "the level")
-        small = [rpc.PutRequest(key=prefix) for prefix in (b"a/", b"b/", b"c/")]
-        assert pick(rpc.PutRequest(key=b"p" * 6_000_000)) == TOO_LARGE
-        assert pick(rpc.PutRequest(key=b"a/", value=bytes(6_000_000))) == TOO_LARGE
-        assert pick(*small) == TOO_LARGE
-        assert two.wait_equal() == 2
-        assert pick(*small[:2]) is None
-        assert two.wait_equal() == 3

@@ -15,7 +15,7 @@ import pykvd
 from pykvd.client.queues import dead_letters
 from tests.harness import PYKVD, running
 from tests.harness.completion import offered
-from tests.harness.old_queues import item_key, put_delayed
+from tests.harness.old_queues import item_key
 from tests.integration.pykvctl.past import Cli
 from tests.integration.pykvctl.runner import run_cli
 from tests.integration.pykvctl.terminals import on_pty
@@ -104,6 +104,7 @@ def test_queue_failed_shows_the_error_host_and_process_of_a_job(cli, client, nam
 def test_queue_retry_requeues_a_single_item_by_the_key_that_queue_failed_prints(cli, client, name):
     queue = client.queue(name)
     client.put(b"__failed/%b/\xff\t/1" % name.encode(), "by hand")  # as 0.15.0 has stored it
+    assert b"dead letters (1) of 0.15.0" in run_cli(["queue", "failed", name], cli.environ)[1]
     with_failed(queue, "stays")
     key = cli.lines("queue", "failed", name)[0][0]
     assert cli("queue", "retry", name, key) == "put back 1 item\n"
@@ -179,15 +180,15 @@ def test_queue_retry_all_requeues_each_failed_job_only_once_even_if_it_fails_aga
     cli, client, name, monkeypatch
 ):
     values = [b"%d" % number for number in range(40)]  # more than a page
-    client.put_many({f"__failed/{name}/{at:034}/1": value for at, value in enumerate(values)})
-    queue, put_back = client.queue(name), dead_letters.retry
+    queue, put_back = with_failed(client.queue(name), *values), dead_letters.retry
+    dropped = queue.failed()[5].key
     again = {each.key for each in queue.failed(limit=3)}
 
     def beside_a_worker(stored, key):
         done = yield from put_back(stored, key)
         if key in again:
             fail(queue)
-            client.delete(f"__failed/{name}/{5:034}/1")
+            client.delete(dropped)
             client.compact(client.put("other", "").revision)
         return done
 
@@ -319,17 +320,16 @@ def test_queue_show_names_the_workers_with_their_jobs_and_the_first_waiting_jobs
 
 def test_queue_show_lists_the_delayed_jobs_that_are_due_first(cli, client, name):
     queue = client.queue(name)
-    old = put_delayed(client, name.encode(), "old")
     late, soon = (queue.put(f"{hours} h", delay=hours * 3600) for hours in (9, 2))
     title, line = cli("queue", "show", name, "--limit=1").split("\n\n")[1].splitlines()
-    assert title == "delayed: the first 1 of 3"
+    assert title == "delayed: the first 1 of 2"
     assert line.startswith(
         tuple(f'  "{soon.decode()}"\t-\t0\t"2 h"\t{left}' for left in ("1h5", "2h0"))
     )
     shown = json.loads(cli("queue", "show", name, "-wjson"))["first_delayed"]
-    assert [b64decode(job["key"]) for job in shown] == [soon, late, old]
-    hours = [job["due_in_seconds"] and round(job["due_in_seconds"] / 3600) for job in shown]
-    assert hours == [2, 9, None]
+    assert [b64decode(job["key"]) for job in shown] == [soon, late]
+    hours = [round(job["due_in_seconds"] / 3600) for job in shown]
+    assert hours == [2, 9]
     assert "first" not in cli("queue", "show", name, "--limit=0")
 
 

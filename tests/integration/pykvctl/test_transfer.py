@@ -337,22 +337,16 @@ def test_export_and_import_warn_that_delayed_jobs_of_old_releases_will_become_av
 ):
     shop = client.namespace("/shop/")
     queue = shop.queue("jobs")
-    shop.put(old_queues.item_key(b"jobs"), "waiting")
-    job = f'"/shop/{old_queues.put_delayed(shop, b"jobs", "tomorrow").decode()}"'
-    text, err, _ = cli("export", "/shop/jobs/")
-    assert err == f"Warning: the job {job} is delayed, and an import will free it at once\n"
-    with_marks = cli("export", "/shop/", "--with-leased")[0]
+    shop.put("jobs/data", "no job")
+    job = old_queues.put_delayed(shop, b"jobs", "tomorrow").decode()
+    text, warning, _ = cli("export", "/shop/jobs/")
+    assert warning.endswith(f'lose their delays, and can run at once: 1, such as "/shop/{job}"\n')
     assert cli("import", "-", stdin=text)[1] == ""
     client.delete(deleted, prefix=True)
-    warning = f"Warning: the delayed job {job} would be free at once"
     assert warning in cli("undo", deleted, "--prefix", "--dry-run")[1]
-    assert warning in cli("import", "-", "--dry-run", stdin=with_marks)[1]
-    # etcd cannot list the deleted delays.
-    is_known = server.kind is PYKVD or deleted == "/shop/jobs/"
-    lines = cli("import", "-", stdin=text)[1].splitlines()
-    assert lines[:-1] == [warning.replace("would be", "is")] * is_known
-    assert lines[-1].endswith(f'adds to "/shop/jobs/" are free at once: {2 - is_known}')
-    assert queue.counts().waiting == 2
+    assert cli("import", "-", "--dry-run", stdin=text)[1] == warning
+    assert cli("import", "-", stdin=text)[1] == warning
+    assert queue.counts().waiting == 1
 
 
 def test_an_exported_queue_is_imported_with_its_delays_and_without_a_warning(client, cli):

@@ -70,7 +70,7 @@ class Scene:
         environ = {"ETCDCTL_ENDPOINTS": self.words["endpoints"], "TERM": "dumb"}
         status = run(words, Streams(io.BytesIO(), stream, stream), environ)
         text = stream.getvalue().decode()
-        self.freed_a_job |= "the delayed job" in text
+        self.freed_a_job |= "lose their delays" in text
         return Said(status == 0, text)
 
     def must(self, line):
@@ -88,7 +88,7 @@ class Scene:
             client = kind(self.endpoints, timeout=PATIENCE_S)
             try:
                 result = await _awaited(function(client, self))
-                self.freed_a_job |= bool(getattr(result, "freed_early", ()))
+                self.freed_a_job |= bool(getattr(result, "old_jobs", ()))
             finally:
                 await _awaited(client.close())
 

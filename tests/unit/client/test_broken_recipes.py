@@ -8,7 +8,7 @@ from pykvd.client.core.watching import WatchPosition
 from pykvd.client.history import reverting, undoing_prefix
 from pykvd.client.locks import acquisitions, barrier, election, leading, line
 from pykvd.client.locks.contender import ContenderKey
-from pykvd.client.queues import adoption, endings, getting, registration, search, upkeep
+from pykvd.client.queues import endings, getting, old_jobs, registration, search, upkeep
 from pykvd.common.caller_warnings import warn_caller
 from tests.unit.client.simulated.member import ETCD
 from tests.unit.client.simulated.model import Run
@@ -133,7 +133,8 @@ def test_simulation_catches_a_planted_bug_where_a_put_during_a_run_is_lost(monke
 
 
 def test_simulation_catches_a_planted_bug_where_a_hidden_old_item_is_adopted(monkeypatch):
-    monkeypatch.setattr(adoption.scanning, "state_of", lambda *_: "waiting")
+    sound = old_jobs.OldJobs._job
+    monkeypatch.setattr(old_jobs.OldJobs, "_job", lambda *given: sound(*given)._replace(delay=0))
     finds("gets b'delayed'", recipe="neighbours")
 
 

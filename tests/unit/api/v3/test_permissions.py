@@ -206,27 +206,6 @@ ITEM, CLAIM = {"key": b"p/"}, {"key": b"q/"}
 IS_FREE = CLAIM | {"target": "CREATE", "create_revision": 0}
 
 
-@pytest.mark.parametrize(
-    ("compare", "success", "needs"),
-    [
-        ([], [{"request_delete_range": ITEM}], [write(**PREFIX)]),
-        (
-            [IS_FREE],
-            [{"request_range": ITEM}, {"request_put": CLAIM}],
-            [read(**CLAIMS), write(**CLAIMS)],
-        ),
-        ([], [{"request_put": ITEM}, {"request_range": CLAIM}], [write(**PREFIX), read(**CLAIMS)]),
-    ],
-)
-async def test_a_dequeue_txn_needs_permission_on_the_whole_queue_prefix_not_only_the_chosen_item(
-    member, compare, success, needs
-):
-    await member.root("KV.DeleteRange", key=b"p/2")  # a lock's key, which no pick takes
-    template = rpc.TxnRequest(compare=compare, success=success)
-    call = "Writes.Txn", {"request": template, "pick": "BY_KEY"}
-    await assert_needs(member, [call], [read(**PREFIX), *needs])
-
-
 async def test_user_level_calls_are_refused_without_a_valid_token(empty):
     await empty.root("KV.Put", **KEY)
     for call in FOR_USERS:

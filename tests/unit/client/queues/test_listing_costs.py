@@ -1,4 +1,4 @@
-"""How many requests and keys it takes to find, describe and adopt; on virtual time."""
+"""How many requests and keys it takes to find, describe and convert; on virtual time."""
 
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime
@@ -106,7 +106,7 @@ def test_the_requests_that_describe_a_queue_do_not_grow_with_its_workers(world, 
         assert (values, len(requests)) == ([[b"%d" % number] for number in range(5)], 1)
 
 
-def test_adoption_reads_no_helper_keys_where_there_are_none(world, cost):
+def test_conversion_reads_no_helper_keys_where_there_are_none(world, cost):
     @running(world)
     async def _(client):
         await client.put_many({item_key(b"app/mail"): "" for _ in range(100)})

@@ -14,11 +14,5 @@ def rise(machine, level):
 
 
 def picked(machine, order, template=CLAIM):
-    """The keys of the Txn for the first free item, and the steps that finding it took."""
-    work, steps = machine.applier.picker.pick(decoded(template), order), 0
-    try:
-        while True:
-            steps += 1
-            next(work)
-    except StopIteration as end:
-        return [op.key for op in end.value.success], steps
+    """The keys of the Txn for the first free item."""
+    return [op.key for op in machine.applier.picker.pick(decoded(template), order).success]

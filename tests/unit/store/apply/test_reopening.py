@@ -12,14 +12,12 @@ from contextlib import ExitStack
 from functools import cache
 from operator import attrgetter
 from random import Random
-from unittest.mock import patch
 
 import pytest
 from google.protobuf.message import Message
 
 from pykvd.common.etcd.errors import RpcError
 from pykvd.common.steps import finish
-from pykvd.store.apply import picking
 from pykvd.store.apply.commands import BatchId, decode_commands, encode_batch
 from pykvd.store.apply.identified import start_identified
 from pykvd.store.membership import MemberChange
@@ -36,7 +34,7 @@ SECOND = 10**9
 
 #: What no command's effect depends on, by class.
 LOCAL = {
-    # Tokens end with a restart; the picker has only a cache; the rest lasts for one command.
+    # Tokens end with a restart; the picker has no state; the rest lasts for one command.
     "Applier": {"tokens", "picker", "header", "_keys_before"},
     "AuthCommands": {"_tokens"},
     "QuotaCheck": {"unmetered"},
@@ -133,7 +131,6 @@ def install(machine, source):
 
 
 @cache
-@patch.object(picking, "SHORT", 1)
 def run(seed):
     """Check one random log; returns the kinds of its commands that were not refused."""
     rng, applied, time_ns = Random(seed), set(), 1000 * SECOND

@@ -1,4 +1,4 @@
-"""Model of adoption: a queue takes unclaimed jobs of earlier releases, and no other keys."""
+"""Model of conversion: a queue takes unclaimed jobs of earlier releases, and no other keys."""
 
 import asyncio
 from contextlib import suppress

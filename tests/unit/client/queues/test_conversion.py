@@ -1,13 +1,14 @@
-"""A queue takes over the jobs of earlier releases, and leaves other keys alone; virtual time."""
+"""A queue converts the jobs of earlier releases, and leaves other keys alone; virtual time."""
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
 from pykvd.client import JobFailed, errors
 from tests.harness.old_queues import claiming, delayed, item_key
-from tests.unit.client.virtual_runs import at_level, running, take, work
+from tests.unit.client.virtual_runs import at_level, fill, running, take, work
 
 pytestmark = pytest.mark.slow
 CALLS = pytest.mark.parametrize("call", ["get", "claim", "work"])
@@ -37,7 +38,7 @@ def test_old_items_come_in_their_order_and_before_the_new_jobs_of_their_priority
         assert (len(taken), taken) == (9, sorted(taken))
 
         await client.queue("f").put("3")
-        for key, value in zip([item_key(b"f") for _ in range(3)][::-1], "012", strict=True):
+        for key, value in zip([item_key(b"f") for _ in range(3)], "012", strict=True):
             await client.put(key, value)
         assert await drain(client.queue("f"), call) == [b"0", b"1", b"2", b"3"]
         assert not world.store.keys(b"")
@@ -57,10 +58,14 @@ def test_an_item_that_is_claimed_or_delayed_in_any_namespace_waits_for_that(
         await old.put(key := item_key(old_name), "claimed")
         assert await claiming(old, key, lease).commit()
         await old.put(item_key(old_name), "free")
-        assert await new.queue(name).counts() == (1, 1, 1, 0)
         assert await drain(new.queue(name), call) == [b"free"]
         await lease.revoke()
-        assert await drain(new.queue(name), call) == [b"delayed", b"claimed"]
+        assert await drain(new.queue(name), call) == [b"claimed"]
+        await asyncio.sleep(595)
+        assert await new.queue(name).counts() == (0, 0, 1, 0)
+        await asyncio.sleep(7)
+        assert await drain(new.queue(name), call) == [b"delayed"]
+        assert not world.store.keys(b"")
 
 
 @pytest.mark.parametrize("call", ["get", "claim"])
@@ -72,15 +77,15 @@ def test_an_item_stays_with_an_old_worker_that_has_come_since_the_scan(
     async def _(client):
         views = [(client, b"/shop/q"), (client.namespace("/shop/"), b"q")]
         (old, old_name), (new, name) = views[::-1] if old_client_has_namespace else views
-        keys = [item_key(old_name) for _ in range(4)]
-        await old.put_many(dict(zip(keys, "abcd", strict=True)))
+        keys = [item_key(old_name) for _ in range(100)]
+        await old.put_many({key: key for key in keys})
         lease = await client.lease(600)
-        assert await take(new.queue(name), call) == b"a"
-        assert await claiming(old, keys[1], lease).commit()
-        assert await drain(new.queue(name), call) == [b"c", b"d"]
+        assert await take(new.queue(name), call) == keys[0]
+        assert await claiming(old, keys.pop(), lease).commit()
+        assert await drain(new.queue(name), call) == keys[1:]
 
 
-def test_an_adopted_job_keeps_its_key_and_lease_and_cancel_and_result_take_that_key(world):
+def test_a_converted_job_keeps_its_key_and_lease_and_cancel_and_result_take_that_key(world):
     @running(world)
     async def _(client):
         queue = client.queue("q")
@@ -187,18 +192,19 @@ def test_workers_share_a_long_old_backlog_and_each_item_comes_once(world):
         assert (sorted(parts[0] + parts[1]), all(parts)) == (values, True)
 
 
-def test_an_item_that_is_too_large_to_adopt_does_not_block_the_others(world, caplog):
+def test_an_item_that_is_too_large_to_convert_does_not_block_the_others(world, caplog):
     @running(world)
     async def _(client):
         await client.put_many({item_key(b"q"): value for value in ("x" * 3000, "small")})
         client._engine._max_request_bytes = 3000
         assert await drain(client.queue("q"), "work") == [b"small"]
-        assert "cannot take" in caplog.text
+        assert "cannot convert" in caplog.text
+        client._engine._max_request_bytes = 4000
         assert len(await client.queue("q").get(blocking=False)) == 3000
 
 
 @pytest.mark.parametrize("permission", [None, "read"])
-def test_nothing_is_adopted_without_permission_and_no_denial_is_logged(permission, caplog):
+def test_nothing_is_converted_without_permission_and_no_denial_is_logged(permission, caplog):
     @running(world := at_level(7))
     async def _(client):
         await client.put(item_key(b"q"), "old")
@@ -238,3 +244,94 @@ def test_old_items_come_first_as_soon_as_the_missing_grant_on_the_new_keys_is_gi
                 await app.queue("q").get()
             await root.auth.grant_permission("app", "readwrite", "q#/", prefix=True)
             assert await drain(app.queue("q")) == [b"old", b"new"]
+
+
+@pytest.mark.parametrize("limit", [{"max_keys": 150}, {"max_bytes": 20_000}], ids=str)
+@CALLS
+def test_a_backlog_that_fills_its_quota_is_drained(call, limit):
+    @running(world := at_level(7))
+    async def _(client):
+        count = await fill(client, lambda value: client.put(item_key(b"q"), value * 20), **limit)
+        assert len(await drain(client.queue("q"), call)) == count > 100
+        assert not world.store.keys(b"")
+
+
+def test_a_backlog_is_converted_only_as_fast_as_it_is_taken(world):
+    @running(world)
+    async def _(client):
+        await client.put_many({item_key(b"q"): "" for _ in range(300)})
+        for _ in range(40):
+            await client.queue("q").get()
+        assert len(world.store.keys(b"q/")) == 300 - 2 * 64
+
+
+def test_a_conversion_that_is_cut_off_at_any_moment_loses_and_doubles_nothing(world):
+    @running(world)
+    async def _(client):
+        values = [b"%03d" % number for number in range(200)]
+        await client.put_many({item_key(b"q"): value for value in values})
+        done = []
+        for number in range(1, 12):
+            async with world.client(number + 1) as other:
+                with suppress(TimeoutError):
+                    working = other.queue("q").work(lambda job: done.append(job.value), attempts=99)
+                    await asyncio.wait_for(working, number * 0.004)
+            stored = [kv.value for kv in world.store.history.now() if kv.value in values]
+            assert (len(set(stored)), sorted({*stored, *done})) == (len(stored), values)
+
+
+def test_an_old_key_that_a_tool_has_brought_back_makes_no_second_job(world):
+    @running(world)
+    async def _(client):
+        await client.put(key := item_key(b"q"), "job")
+        await work(client.queue("q"), fails=True, retry_delay=5)
+        await client.put(key, "job")
+        assert await drain(client.queue("q")) == []
+        assert await client.queue("q").counts() == (0, 0, 1, 0)
+
+
+@pytest.mark.parametrize("prefix", ["", "q", "q/", "__failed/", "__failed/q/"])
+def test_undo_of_a_prefix_never_chooses_a_conversion_but_does_choose_an_accident(world, prefix):
+    @running(world)
+    async def _(client):
+        old = [item_key(b"q") for _ in range(3)]
+        old += [b"__failed/%b/5" % item_key(b"q") for _ in range(3)]
+        await client.put_many(dict.fromkeys(old, "job"))
+        await client.delete(prefix, prefix=True)
+        await client.undo(prefix, prefix=True)
+        assert world.store.keys(b"") == sorted(old)
+        await work(client.queue("q"), fails=True)
+        converted = world.store.keys(b"")
+        with suppress(errors.NothingToUndo, errors.KeyChanged):
+            await client.undo(prefix, prefix=True)
+        assert world.store.keys(b"") == converted
+
+
+def test_readers_say_that_jobs_are_not_converted_yet(world, caplog):
+    @running(world)
+    async def _(client):
+        await client.put_many({item_key(b"q"): "", b"__failed/%b/5" % item_key(b"q"): ""})
+        queue = client.queue("q")
+        assert (await queue.counts(), await queue.failed()) == ((1, 0, 0, 1), [])
+        assert ["has jobs (1) and dead letters (1)" in each for each in caplog.messages] == [1, 1]
+        await queue.get()
+        assert (await queue.counts(), len(await queue.failed())) == ((0, 0, 0, 1), 1)
+        assert len(caplog.messages) == 2
+
+
+@pytest.mark.parametrize("is_put_last", [False, True])
+@pytest.mark.parametrize("is_worker_busy", [False, True])
+def test_of_an_inbox_key_and_a_put_with_its_name_the_later_value_runs_last(
+    world, is_put_last, is_worker_busy
+):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q", inbox=True)
+        if is_worker_busy:  # so that it takes the next job without looking at the inbox
+            await queue.put_many(["other", "other"])
+            await queue.get()
+        writes = [partial(client.put, "q/doc"), partial(client.queue("q").put, name="doc")]
+        for write, value in zip(writes[:: 1 if is_put_last else -1], ["old", "new"], strict=True):
+            await write(value)
+        assert (await drain(queue))[-1] == b"new"
+        assert not world.store.keys(b"")
