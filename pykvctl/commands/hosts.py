@@ -9,10 +9,10 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pykvctl.commands.init import cluster_folder, locked, no_folder
+from pykvctl.commands.init import DIR, chosen_folder, locked, no_folder
 from pykvctl.errors import BadArgumentsError, CommandError
 from pykvctl.options.command import Group, flag
-from pykvctl.provisioning.hosts import DIRECTORY, SSH_USER, parse_hosts
+from pykvctl.provisioning.hosts import SSH_USER, parse_hosts
 from pykvctl.provisioning.release import read_release
 from pykvctl.session import Session
 from pykvctl.tasks.revision_times import read_time
@@ -36,7 +36,6 @@ _OVERWRITE = flag(
     default=False,
     help="Replace edits made on the hosts, and their backup key",
 )
-_DIR = flag("--dir", "directory", type=PATH, default=DIRECTORY, help="The cluster's folder")
 _WAIT = flag("--wait", type=DURATION, default=300 * SECOND, help="Timeout for a member's recovery")
 
 
@@ -52,7 +51,7 @@ _WAIT = flag("--wait", type=DURATION, default=300 * SECOND, help="Timeout for a 
 @flag("--renew", type=BOOL, default=False, help="First renew the certificates of hosts and users")
 @flag("--raise-level", type=BOOL, default=False, help="Finish an upgrade; no rollback after it")
 @_OVERWRITE
-@_DIR
+@DIR
 @_WAIT
 def apply(
     session: Session, args: list[str], dry_run: bool, renew: bool, raise_level: bool, **common: Any
@@ -90,19 +89,24 @@ def apply(
 )
 @flag("--compile", "is_compiled", type=BOOL, default=False, help="Compile a checkout on each host")
 @_OVERWRITE
-@_DIR
+@DIR
 @_WAIT
 def install(session: Session, args: list[str], is_compiled: bool, **common: Any) -> None:
     """Install a release of pykvd on the hosts: for the first time, as an upgrade or a rollback."""
     if not args:
         raise BadArgumentsError("hosts install needs a wheel or a checkout of pykvd")
     with _rollout(session, **common) as rollout:
+        folder = rollout.folder
         release = read_release(Path(path_meant(args[0])), is_compiled=is_compiled)
         rollout.install(_chosen(rollout, args[1:]), release)
-        if any("ETCD_HOLD_LEVEL" in rollout.folder.settings(host) for host in rollout.states):
-            rollout.say("You can roll back until you run `pykvctl hosts apply --raise-level`.")
+        if any("ETCD_HOLD_LEVEL" in folder.settings(host) for host in rollout.states):
+            raising = folder.command("hosts", "apply", "--raise-level")
+            rollout.say(f"You can roll back until you run `{raising}`.")
     if not rollout.states:
-        session.streams.line("Next, `pykvctl hosts apply` starts the members, or `hosts restore`.")
+        session.streams.line(
+            f"Next, `{folder.command('hosts', 'apply')}` starts the members, or "
+            f"`{folder.command('hosts', 'restore')}`."
+        )
 
 
 @hosts.command(
@@ -132,7 +136,7 @@ def install(session: Session, args: list[str], is_compiled: bool, **common: Any)
 )
 @flag("--yes", type=BOOL, default=False, help="Skip the confirmation")
 @_OVERWRITE
-@_DIR
+@DIR
 @_WAIT
 def restore(
     session: Session,
@@ -206,7 +210,7 @@ def restore(
     short_help="Removes a host from the cluster and from its folder",
     help="Also disables the host's service, and sets its data aside.",
 )
-@_DIR
+@DIR
 @_WAIT
 def remove(session: Session, args: list[str], **common: Any) -> None:
     """Remove a host, which may be dead, from the cluster and from the cluster's folder."""
@@ -227,17 +231,17 @@ def remove(session: Session, args: list[str], **common: Any) -> None:
     help="Discovers the other hosts from the given one. It changes no host, and reports what\n"
     "cannot be recovered.",
 )
-@_DIR
-def recover(session: Session, args: list[str], directory: str) -> None:
+@DIR
+def recover(session: Session, args: list[str], directory: str | None) -> None:
     """Rebuild the cluster's local folder from the files on the hosts."""
     require_unix("pykvctl hosts")
     from pykvctl.provisioning import recovering  # noqa: PLC0415  # slow to import
 
-    with cluster_folder(session, Path(directory)) as folder:
+    with chosen_folder(session, directory) as folder:
         if not (named := parse_hosts(args) or folder.hosts):
             raise BadArgumentsError("hosts recover needs a host of the cluster")
         durable.make_directory(folder.path.absolute(), 0o700)
-        with _remote(session, directory) as remote:
+        with _remote(session, folder.path) as remote:
             skipped = recovering.recover(folder, remote, named, session.streams.line)
     if skipped:
         raise CommandError(
@@ -270,7 +274,11 @@ def _chosen(rollout: "Rollout", words: list[str]) -> list[str]:
 
 @contextmanager
 def _rollout(
-    session: Session, directory: str, wait: int, overwrite: bool = False, restores: bool = False
+    session: Session,
+    directory: str | None,
+    wait: int,
+    overwrite: bool = False,
+    restores: bool = False,
 ) -> Iterator["Rollout"]:
     """Lock and refresh the cluster's folder, and yield the `Rollout` for its hosts.
 
@@ -278,15 +286,15 @@ def _rollout(
     """
     require_unix("pykvctl hosts")
     from pykvctl.provisioning.health import Members  # noqa: PLC0415  # slow to import
-    from pykvctl.provisioning.restoring import ABORT  # noqa: PLC0415
     from pykvctl.provisioning.rollout import Rollout  # noqa: PLC0415
 
-    with cluster_folder(session, Path(directory)) as folder, ExitStack() as stack:
+    with chosen_folder(session, directory) as folder, ExitStack() as stack:
         if not folder.hosts:
-            raise no_folder(directory)
-        remote = stack.enter_context(_remote(session, directory))
+            raise no_folder(folder)
+        remote = stack.enter_context(_remote(session, folder.path))
         if folder.restoring.exists() and not restores:
-            raise CommandError(f"a restore is unfinished: rerun it, or abort it with {ABORT}")
+            aborting = folder.command("hosts", "restore", "--abort")
+            raise CommandError(f"a restore is unfinished: rerun it, or abort it with `{aborting}`")
         folder.refresh()
         for warning in folder.warnings():
             session.warn(warning)
@@ -296,12 +304,12 @@ def _rollout(
         )
         yield rollout
     if rollout.skipped:
-        then = "run `pykvctl hosts apply`" if restores else "rerun the command"
+        then = f"run `{folder.command('hosts', 'apply')}`" if restores else "rerun the command"
         raise CommandError(f"skipped {', '.join(rollout.skipped)}: once that is fixed, {then}")
 
 
 @contextmanager
-def _remote(session: Session, directory: str) -> Iterator["Remote"]:
+def _remote(session: Session, directory: Path) -> Iterator["Remote"]:
     """Lock the cluster's folder against other commands, and yield ssh access to its hosts."""
     from pykvctl.provisioning.remote import Remote  # noqa: PLC0415  # slow to import
 

@@ -24,6 +24,10 @@ if TYPE_CHECKING:
 
 DAYS = 365
 MAX_DAYS = 36500
+#: The flag --dir. Its value is None if it is not given, because only then the shell can object.
+DIR = flag(
+    "--dir", "directory", type=PATH, default=None, help=f"The cluster's folder ({DIRECTORY})"
+)
 
 
 @command(
@@ -34,7 +38,7 @@ MAX_DAYS = 36500
     "the administrator one with the CA. No connection is opened and nothing is overwritten:\n"
     "files that --renew and a rotation replace are kept in the folder `replaced`.",
 )
-@flag("--dir", "directory", type=PATH, default=DIRECTORY, help="The cluster's folder")
+@DIR
 @flag("--backup-to", type=STRING, default=None, help="Object store or shared directory for backups")
 @flag("--ca-cert", type=PATH, default=None, help="Certificate of an existing CA to use")
 @flag("--ca-key", type=PATH, default=None, help="Key of that CA; it is copied")
@@ -50,7 +54,7 @@ MAX_DAYS = 36500
 def init(
     session: Session,
     args: list[str],
-    directory: str,
+    directory: str | None,
     backup_to: str | None,
     ca_cert: str | None,
     ca_key: str | None,
@@ -82,21 +86,19 @@ def init(
         raise BadArgumentsError("give both --ca-cert and --ca-key, to a new cluster or --rotate-ca")
     if not 1 <= days <= MAX_DAYS:
         raise BadArgumentsError(f"--days must be from 1 to {MAX_DAYS}")
-    if not directory:
-        raise BadArgumentsError("--dir is empty")
     hosts = parse_hosts(args)
 
-    with cluster_folder(session, Path(directory), days) as folder, ExitStack() as stack:
+    with chosen_folder(session, directory, days) as folder, ExitStack() as stack:
         # Lock the folder: two concurrent renewals or CA rotations could leave the private key of
         # the first beside the certificate of the second.
         if (renew or rotate_ca or drop_old_ca) and folder.path.is_dir():
-            stack.enter_context(locked(directory))
+            stack.enter_context(locked(folder.path))
         if is_new:
             shared = shared_settings(backup_to or "")
             folder.create(hosts, shared, _authority(session, ca_cert, ca_key))
             text = _created(folder)
         elif not (folder.admin / "ca.crt").exists():
-            raise no_folder(directory)
+            raise no_folder(folder)
         elif add:
             folder.add_hosts(hosts)
             text = _added(folder, hosts)
@@ -123,16 +125,16 @@ def init(
         session.warn("no backups are made until ETCD_BACKUP_TO is set in shared.conf")
 
 
-def no_folder(directory: str) -> CommandError:
+def no_folder(folder: "ClusterFolder") -> CommandError:
     """Return the error for a --dir that is not a cluster folder written by `init`."""
     return CommandError(
-        f"{directory} is not a folder that init has written: see --dir. "
-        "If it is lost, `pykvctl hosts recover HOST` rebuilds it"
+        f"{folder.path} is not a folder that init has written: see --dir. "
+        f"If it is lost, `{folder.command('hosts', 'recover', 'HOST')}` rebuilds it"
     )
 
 
 @contextmanager
-def locked(directory: str) -> Iterator[None]:
+def locked(directory: Path) -> Iterator[None]:
     """Lock a cluster's folder; raises CommandError if another command has locked it."""
     # Import late: Windows has no fcntl, but must be able to show this command's help.
     import fcntl  # noqa: PLC0415
@@ -150,16 +152,38 @@ def locked(directory: str) -> Iterator[None]:
 
 
 @contextmanager
-def cluster_folder(session: Session, path: Path, days: int = DAYS) -> Iterator["ClusterFolder"]:
+def chosen_folder(
+    session: Session, directory: str | None, days: int = DAYS
+) -> Iterator["ClusterFolder"]:
+    """Yield the folder of --dir, or else the default folder unless the shell contradicts it."""
+    if directory == "":
+        raise BadArgumentsError("--dir is empty")
+    path = Path(directory or DIRECTORY)
+    with cluster_folder(session, path, days, is_named=bool(directory)) as folder:
+        from pykvctl.provisioning.shell import check_against_shell  # noqa: PLC0415  # slow
+
+        check_against_shell(session, folder)
+        yield folder
+
+
+@contextmanager
+def cluster_folder(
+    session: Session, path: Path, days: int = DAYS, *, is_named: bool = False
+) -> Iterator["ClusterFolder"]:
     """Yield a cluster's folder; an OSError in the block becomes a CommandError naming the file."""
     require_unix("a cluster's folder")
     from pykvctl.provisioning.folder import ClusterFolder  # noqa: PLC0415  # slow to import
+    from pykvctl.provisioning.history import DamagedError  # noqa: PLC0415
 
+    ask = partial(read_password, session.streams)
+    folder = ClusterFolder(path, ask, days, session.warn, is_named=is_named)
     try:
-        folder = ClusterFolder(path, partial(read_password, session.streams), days, session.warn)
         yield folder
         if warning := folder.not_given():
             session.warn(warning)
+    except DamagedError as error:
+        recovering = folder.command("hosts", "recover")
+        raise CommandError(f"{error}: delete it, and run `{recovering}`") from None
     except BrokenPipeError:
         raise
     except OSError as error:

@@ -6,5 +6,6 @@ stale copy, and `release` reads a wheel or a checkout. `remote` runs the scripts
 ssh, and `health` asks the members. `inspection` compares the hosts with the folder,
 `belonging` tells whose they are, and `mismatches` has the warnings. `rollout` and `restoring`
 decide the order of the steps, and when to stop. `recovering` goes the other way, from the hosts to
-the folder. `disk` writes the folder's files, and `environment` each `env`.
+the folder. `disk` writes the folder's files, and `environment` each `env`. `shell` objects to a
+folder of another cluster than the shell's.
 """

@@ -58,6 +58,8 @@ class ClusterFolder:
         ask: Callable[[str], str],
         days: int,
         warn: Callable[[str], None] = lambda _: None,
+        *,
+        is_named: bool = False,
     ) -> None:
         """Use the folder at `path`; the certificates that it issues are valid for `days`.
 
@@ -65,6 +67,8 @@ class ClusterFolder:
         renewal or rotation leaves out a host or user.
         """
         self.path = path
+        #: Whether commands must name the folder with --dir: the user did, or it is not the default.
+        self.is_named = is_named or path != Path(DIRECTORY)
         self.admin = path / "admin"
         self.shared = path / "shared.conf"
         #: A file that exists while a restore of the cluster is unfinished.
@@ -118,10 +122,14 @@ class ClusterFolder:
         """The recorded versions of this cluster folder's host files, oldest first."""
         return history.parse(disk.content(self.admin / "history"), self.admin / "history")
 
+    @property
+    def dir_flag(self) -> str:
+        """What follows a command of pykvctl to make it use this folder; may be empty."""
+        return f" --dir {shlex.quote(str(self.path))}" if self.is_named else ""
+
     def command(self, *words: str) -> str:
         """A command of pykvctl for this folder, as a user would type it."""
-        place = [] if self.path == Path(DIRECTORY) else ["--dir", str(self.path)]
-        return shlex.join(["pykvctl", *words, *place])
+        return shlex.join(["pykvctl", *words]) + self.dir_flag
 
     def create(self, hosts: Sequence[str], shared: str, authority: Authority) -> None:
         """Write the files of a new cluster, all or none. `shared` are the settings of all hosts."""

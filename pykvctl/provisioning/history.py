@@ -13,6 +13,10 @@ from pykvctl.errors import CommandError
 _HEAD = "pykvd folder history 1"
 
 
+class DamagedError(CommandError):
+    """A file `history` cannot be parsed. The caller adds the remedy, which names the folder."""
+
+
 class FolderState(NamedTuple):
     """One state of a cluster's folder, which is one line of the file `history`."""
 
@@ -31,7 +35,7 @@ def parse(data: bytes, source: object) -> list[FolderState]:
     if head != _HEAD and head.startswith(_HEAD[:-1]):
         raise CommandError(f"{source} has format {head.split()[-1]}: it needs a newer pykvctl")
     if head != _HEAD or any(len(line.split()) != len(FolderState._fields) for line in lines):
-        raise CommandError(f"{source} is damaged: delete it, and run `pykvctl hosts recover`")
+        raise DamagedError(f"{source} is damaged")
     return [FolderState(*line.split()) for line in lines]
 
 

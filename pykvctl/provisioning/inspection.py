@@ -49,7 +49,8 @@ class Inspection:
             with self._skipping(host):
                 self.states[host] = self.remote.inspect(host, "version", *_CERTIFICATES)
                 if needs_pykvd and not self.states[host].release:
-                    raise HostError(f"{host}: it has no /opt/pykvd: see `pykvctl hosts install`")
+                    install = self.folder.command("hosts", "install", "WHEEL_OR_CHECKOUT")
+                    raise HostError(f"{host}: it has no /opt/pykvd: run `{install}`")
         witnesses = dict(self.states)
         # Each host keeps a copy of the local cluster folder's change history, which reveals an
         # outdated folder. A host without a running member may have been removed and have an old
@@ -65,8 +66,8 @@ class Inspection:
             if belonging.has_proof(self.folder, state):
                 raise CommandError(
                     f"{host} has changes that {self.folder.path} has missed, so no host was "
-                    "changed. Use the folder that was applied last, or update this one: `pykvctl "
-                    f"hosts recover {host} --dir {shlex.quote(str(self.folder.path))}`"
+                    "changed. Use the folder that was applied last, or update this one: "
+                    f"`{self.folder.command('hosts', 'recover', host)}`"
                 )
             if host != leaving:
                 raise self._foreign_error(host, state)
@@ -213,9 +214,10 @@ class Inspection:
     def step(self, host: str, *words: str, extra: Files | None = None) -> str:
         """Run a subcommand of the script steps.sh on a host, and return its output.
 
-        The host's files are sent along, and so are its settings, as the file `env`.
+        The host's files are sent along, and so are its settings, as the file `env`. That file also
+        has `dir_flag`, for the commands that the scripts advise.
         """
-        pairs = self.folder.settings(host).items()
+        pairs = [*self.folder.settings(host).items(), ("dir_flag", self.folder.dir_flag)]
         lines = (f"export {k}={shlex.quote(v)}\n" for k, v in pairs if k not in settings.FILES)
         files = {**self.folder.files(host), "env": os.fsencode("".join(lines)), **(extra or {})}
         return self.remote.run(host, files, *words)

@@ -16,14 +16,16 @@ from pykvctl.terminal.streams import decode, encode
 _NEW_CA = """\
 The hosts cannot give back the key of the CA, nor the folders of users. The folder has a new CA
 beside the old one, and applications go on with the files they have. To finish, in this order:
-  1. `pykvctl hosts apply` makes the members trust both. Then read admin/env again.
-  2. Give every application its folder in users/, and restart it; `pykvctl init --user-cert NAME`
-     writes a missing one. Until then, renew nothing and add no host: that would lock them out.
-  3. `pykvctl hosts apply --renew`
-  4. `pykvctl init --drop-old-ca` and `pykvctl hosts apply` shut out whoever has the lost folder."""
+  1. `pykvctl hosts apply{dir}` makes the members trust both. Then read admin/env again.
+  2. Give every application its folder in users/, and restart it;
+     `pykvctl init --user-cert NAME{dir}` writes a missing one.
+     Until then, renew nothing and add no host: that would lock them out.
+  3. `pykvctl hosts apply --renew{dir}`
+  4. `pykvctl init --drop-old-ca{dir}` and `pykvctl hosts apply{dir}`
+     shut out whoever has the lost folder."""
 _SAME_CA = """\
-The hosts cannot give back the folders of users: `pykvctl init --user-cert NAME` writes one.
-Next, `pykvctl hosts apply --dry-run` shows where the hosts differ."""
+The hosts cannot give back the folders of users: `pykvctl init --user-cert NAME{dir}` writes one.
+Next, `pykvctl hosts apply --dry-run{dir}` shows where the hosts differ."""
 
 
 def recover(
@@ -61,7 +63,7 @@ def recover(
     shared = mode([copies[host] for host in recent if copies[host]] or [""])
     has_new_ca = folder.rebuild({x: homes.get(x, {}) for x in hosts}, shared, admin)
     say(f"{folder.path} has the settings, certificates and backup key of {', '.join(homes)}.")
-    say(_NEW_CA if has_new_ca else _SAME_CA)
+    say((_NEW_CA if has_new_ca else _SAME_CA).format(dir=folder.dir_flag))
     if not (folder.admin / "root.password").exists():
         say("The hosts do not have root's password: `pykvctl user passwd root` sets a new one.")
     return [host for host in hosts if host not in homes]

@@ -24,7 +24,6 @@ from pykvctl.provisioning.rollout import Rollout
 from pykvd.common.files import durable
 from pykvd.common.formats import BUMP_REVISION
 
-ABORT = "`pykvctl hosts restore --abort`"
 #: Rerunning a restore within this many seconds counts as a retry of it. A later run may be the
 #: user's response to another accident.
 RETRY_S = 3600
@@ -125,15 +124,16 @@ def _continues(rollout: Rollout, earlier: Unfinished, backup: Backup, health: He
     """Whether to continue a restore instead of beginning one; raises if neither is safe."""
     folder = rollout.folder
     first = earlier.first
+    aborting = folder.command("hosts", "restore", "--abort")
     notes = filter(Path.exists, map(folder.missed_abort, folder.hosts))
     if any(earlier.label in note.read_text().split() for note in notes):
-        raise CommandError(f"the last restore is partly aborted: first rerun {ABORT}")
+        raise CommandError(f"the last restore is partly aborted: first rerun `{aborting}`")
     if earlier.name != backup.name or earlier.digest not in {"", backup.digest()}:
         return False
     if first not in rollout.states or not rollout.states[first].present:
         if not earlier.is_recent:
             return False
-        raise CommandError(f"{first} had the restored data: to begin anew, first run {ABORT}")
+        raise CommandError(f"{first} had the restored data: to begin anew, first run `{aborting}`")
     if rollout.step(first, "is_prepared", earlier.label):
         return earlier.is_recent and not (health.healthy or _running(rollout))
     is_joining = first in health.healthy and health.voters < len(rollout.states)

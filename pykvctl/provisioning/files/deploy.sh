@@ -2,15 +2,16 @@
 # Copies each host's folder there and runs its install.sh: sh deploy.sh [HOST...]
 # That starts new hosts and replaces certificates; `pykvctl hosts apply` also changes settings.
 set -eu
-cd "$(dirname "$0")/hosts"
+folder=$(dirname "$0")
+cd "$folder/hosts"
 fail() { echo "deploy.sh: $*" >&2; exit 1; }
 [ $# -gt 0 ] || set -- *
-[ ! -e ../restoring ] || fail "a restore is unfinished: repeat pykvctl hosts restore, or give it --abort"
+[ ! -e ../restoring ] || fail "a restore is unfinished: repeat pykvctl hosts restore --dir '$folder', or give it --abort"
 
 for host; do
   [ -d "$host" ] || fail "there is no folder $PWD/$host"
   if openssl x509 -noout -checkend 0 -in "$host/tls.crt" 2>/dev/null | grep -q 'will expire'; then
-    fail "the certificate of $host has expired: run pykvctl init --renew, then rerun this script"
+    fail "the certificate of $host has expired: run pykvctl init --renew --dir '$folder', then rerun this script"
   fi
   if ! sed '1,/^ETCD_JOIN=/d; /^# END of the copy/,$d' "$host/pykvd.conf" | cmp -s - ../shared.conf ||
     sed '1,/^# END of the copy/d' "$host/pykvd.conf" | LC_ALL=C grep -qvE '^(#|#.*[^\\]|[A-Z0-9_]+=[!-}]*|)$' ||

@@ -9,9 +9,11 @@ mode=${1:-start}
 set --
 cd "$(dirname "$0")"
 fail() { echo "install.sh: $*" >&2; exit 1; }
+# Only `pykvctl hosts` can tell this host where the cluster's folder is.
+dir_flag=${dir_flag-" --dir FOLDER"}
 
 [ "$(id -u)" = 0 ] || fail "run it as root"
-[ "$mode" != start ] || [ -x /opt/pykvd/bin/pykvd ] || fail "install pykvd first: pykvctl hosts install"
+[ "$mode" != start ] || [ -x /opt/pykvd/bin/pykvd ] || fail "install pykvd first: pykvctl hosts install$dir_flag"
 # Two runs would share temporary files. `pykvctl hosts` holds this lock already.
 [ "$mode" != start ] || { exec 9>>/run/pykvd-steps.lock && flock 9; }
 
@@ -21,7 +23,7 @@ keys() { sed 's/#.*//' "$1" | grep -aoE '[[:alnum:]+/]+'; }
 shares_key() { keys backup.key | grep -qsFf - /etc/pykvd/backup.key; }
 shares_history() { sed 1d history | grep -qsxFf - /etc/pykvd/history; }
 if shares_history || { shares_ca && shares_key; }; then
-  advice="Use the folder that was applied last, or update this one with pykvctl hosts recover."
+  advice="Use the folder that was applied last, or update this one with pykvctl hosts recover$dir_flag."
 else
   advice="This host may belong to another cluster. If that cluster's folder is lost, rebuild it with
 pykvctl hosts recover HOST --dir NEW. Only if other hosts already run this folder's cluster, and
@@ -54,7 +56,7 @@ put_settings() {
   if cmp -s "$1" "$2/$1"; then return; fi
   if [ -e "$2/$1" ]; then
     if [ "$mode" != replace ]; then
-      echo "Kept $2/$1, which differs from the one in this folder: see pykvctl hosts apply --dry-run"
+      echo "Kept $2/$1, which differs from the one in this folder: see pykvctl hosts apply --dry-run$dir_flag"
       kept=1
       return
     fi
