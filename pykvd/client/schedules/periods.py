@@ -6,8 +6,9 @@ times of one zone by the wall clock, which repeats an hour when daylight saving 
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.client.inputs import arguments
 from pykvd.common.gotext.durations import format_as_typed, from_timedelta
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from pykvd.common.clocks import Duration
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_CRON_FIELDS: Final = 5
+_HOURS: Final = 24
 _LONGEST: Final = timedelta(days=36_500)
 _NICKNAMES: Final = {
     "@hourly": "0 * * * *",
@@ -29,6 +30,24 @@ _NICKNAMES: Final = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
+
+
+class _Field(NamedTuple):
+    """A field of a cron expression. It has `size` values, each about `units` of a `unit` long."""
+
+    size: int
+    name: str
+    unit: str
+    units: int = 1
+
+
+_FIELDS: Final = (
+    _Field(60, "minutes of an hour", "minutes"),
+    _Field(_HOURS, "hours of a day", "hours"),
+    _Field(31, "days of a month", "days"),
+    _Field(12, "months of a year", "days", 30),
+    _Field(7, "days of a week", "days"),
+)
 
 
 class Periods:
@@ -71,22 +90,24 @@ class Periods:
             text = "a cron expression needs cronsim: install the extra `cron` of pykvd-client"
             raise ModuleNotFoundError(text, name=missing.name) from None
         try:
-            matches = CronSim(_with_ranges(expression), origin.astimezone(self.tz), reverse)
+            is_every_hour = len(CronSim(expression, origin).hours) == _HOURS
+            spelled = _for_daylight_saving(expression, is_every_hour=is_every_hour)
+            matches = CronSim(spelled, origin.astimezone(self.tz), reverse)
         except CronSimError as error:
             raise ValueError(f"when: {expression!r} is no cron expression: {error}") from None
         return (each.astimezone(UTC) for each in matches)
 
 
-def _with_ranges(expression: str) -> str:
-    """Replace `*` by a range in the minute and hour fields, unless every hour is selected.
+def _for_daylight_saving(expression: str, *, is_every_hour: bool) -> str:
+    """Spell an expression so that it has a star in its minute or hour only if it has every hour.
 
     cronsim adjusts for daylight saving only if neither field begins with a star. Without that
     adjustment, `*/20 2 * * *` would not run when the clocks skip 2:00, and run again when they
-    repeat it.
+    repeat it. With that adjustment, `0 0-23 * * *` would leave out the repeated hour.
     """
     minute, hour, days = expression.split(maxsplit=2)
-    if hour in {"*", "*/1"}:
-        return expression
+    if is_every_hour:
+        return f"{minute} * {days}"
     return f"{minute.replace('*', '0-59')} {hour.replace('*', '0-23')} {days}"
 
 
@@ -94,12 +115,26 @@ def _cron_expression(text: str) -> str:
     fields = _NICKNAMES.get(text.strip().lower(), text).split()
     # Refuse a sixth field, for seconds: with one, cronsim skips a scheduled time when daylight
     # saving begins.
-    if len(fields) != _CRON_FIELDS:
+    if len(fields) != len(_FIELDS):
         raise ValueError(
             f"when: expected five fields as in '0 3 * * *', one of {', '.join(_NICKNAMES)}, "
             "a timedelta, or a number of seconds"
         )
+    for text_of_field, field in zip(fields, _FIELDS, strict=True):
+        _check_steps(text_of_field, field)
     return " ".join(fields)
+
+
+def _check_steps(text: str, field: _Field) -> None:
+    """Refuse a step that is larger than its field: `*/90` in the minutes would mean hourly."""
+    for step in map(int, re.findall(r"/(\d+)", text)):
+        if step > field.size:
+            count = step * field.units
+            raise ValueError(
+                f"when: the step in {text!r} is larger than the {field.size} {field.name}, so only "
+                "the first would match; give the length of the period instead: "
+                f"timedelta({field.unit}={count}), or {count}{field.unit[0]} to pykvctl"
+            )
 
 
 def _length(given: object) -> timedelta:

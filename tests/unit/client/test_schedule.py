@@ -380,7 +380,9 @@ def test_a_time_that_daylight_saving_skips_or_repeats_begins_one_period(when, zo
     assert starts(when, zone, day) == wanted
 
 
-@pytest.mark.parametrize("when", ["0 * * * *", "0 */1 * * *", 60 * MINUTE])
+@pytest.mark.parametrize(
+    "when", ["0 * * * *", "0 */1 * * *", "0 0-23 * * *", "*/60 0-11,12-23 * * *", 60 * MINUTE]
+)
 @pytest.mark.parametrize(("day", "hours"), [("2030-03-31", 23), ("2030-10-27", 25)])
 def test_an_hourly_schedule_has_a_period_for_each_real_hour(when, day, hours):
     assert len(starts(when, "Europe/Berlin", day)) == hours
@@ -405,6 +407,33 @@ def test_an_hourly_schedule_has_a_period_for_each_real_hour(when, day, hours):
 def test_a_bad_when_is_refused(when):
     with pytest.raises((TypeError, ValueError), match=r"^when: "):
         Periods(when, UTC).around(NOON)
+
+
+@pytest.mark.parametrize(
+    ("when", "length"),
+    [
+        ("*/90 * * * *", r"timedelta\(minutes=90\), or 90m"),
+        ("5,0-30/61 * * * *", "61m"),
+        ("0 */36 * * *", r"timedelta\(hours=36\), or 36h"),
+        ("0 0 */45 * *", "45d"),
+        ("0 0 1 */18 *", "540d"),
+        ("0 0 * * */14", "14d"),
+    ],
+)
+def test_a_step_that_is_larger_than_its_field_is_refused_with_the_length_to_give(when, length):
+    with pytest.raises(ValueError, match=f"^when: the step .*{length}"):
+        Periods(when, UTC)
+
+
+def test_a_step_that_spans_its_whole_field_means_what_it_says():
+    assert Periods("*/60 */24 * * *", UTC).around(NOON) == Periods("@daily", UTC).around(NOON)
+
+
+@pytest.mark.parametrize(("day", "hours"), [("2030-03-31", 23), ("2030-10-27", 25)])
+def test_a_range_of_all_hours_runs_through_daylight_saving_as_a_star_does(day, hours):
+    found = starts("*/15 0-23 * * *", "Europe/Berlin", day)
+    assert found == starts("*/15 * * * *", "Europe/Berlin", day)
+    assert len(found) == 4 * hours
 
 
 def test_only_a_cron_expression_needs_cronsim(monkeypatch):
