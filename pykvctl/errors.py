@@ -26,6 +26,8 @@ class ExitCode(IntEnum):
     INVALID_INPUT = 3
     BAD_FEATURE = 4
     INTERRUPTED = 5
+    #: The store has answered, and the answer is no. No error has this status, nor has etcdctl.
+    NO = 10
     BAD_ARGUMENTS = 128
 
 

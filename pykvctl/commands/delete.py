@@ -10,7 +10,7 @@ from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.terminal.hints import hint_at_prefix
 from pykvd.common.etcd.methods import DELETE_RANGE
-from pykvd.common.flags.values import BOOL
+from pykvd.common.flags.values import BOOL, STRING
 from pykvd.common.gotext.quoting import quote
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -42,6 +42,7 @@ def delete_request(
 @flag("--from-key", type=BOOL, default=False, help="Delete keys greater than or equal to the key")
 @flag("--prev-kv", type=BOOL, default=False, help="Print the deleted pairs")
 @flag("--range", "is_range", type=BOOL, default=False, help="Delete a range without a delay")
+@flag("--if-value", type=STRING, default=None, help="Only if this is the value; else exit 10")
 def delete(
     session: Session,
     args: list[str],
@@ -49,9 +50,19 @@ def delete(
     prefix: bool,
     from_key: bool,
     prev_kv: bool,
+    if_value: str | None,
 ) -> None:
     """Delete pairs and print how many."""
     request = delete_request(args, prefix=prefix, from_key=from_key, prev_kv=prev_kv)
+    if if_value is not None:
+        if len(args) > 1 or request.range_end:
+            raise BadArgumentsError("--if-value is for one key")
+        from pykvctl.tasks import conditions  # noqa: PLC0415  # a plain del does without
+
+        write = rpc.RequestOp(request_delete_range=request)
+        result = conditions.write_if_value(session, request.key, if_value, write)
+        session.printer.delete(result.response_delete_range)
+        return
     if len(args) > 1 and not is_range:
         session.streams.error_line(
             f"Warning: Keys between {quote(args[0])} and {quote(args[1])} will be deleted. "

@@ -133,6 +133,7 @@ def _check_bounds(name: str, low: int, high: int) -> None:
 @flag("--max-create-rev", type=INT, default=0, help="Maximum create revision")
 @flag("--min-mod-rev", type=INT, default=0, help="Minimum mod revision")
 @flag("--max-mod-rev", type=INT, default=0, help="Maximum mod revision")
+@flag("--raw", type=BOOL, default=False, help="Print one value exactly; exit 10 if it is missing")
 def get(
     session: Session,
     /,
@@ -140,12 +141,15 @@ def get(
     print_value_only: bool,
     at: str,
     stream: bool,
+    raw: bool,
     **flags: object,
 ) -> None:
     """Read pairs and print them."""
     request = range_request(args, **flags)  # type: ignore[arg-type]
     if at and request.revision:
         raise BadArgumentsError("`--at` and `--rev` cannot be set at the same time, choose one")
+    if raw:
+        _check_raw(session, args, request)
     client = session.client
     if at:
         from pykvctl.tasks.revision_times import revision_at  # noqa: PLC0415
@@ -175,6 +179,25 @@ def get(
             progress.hide()
         else:
             progress.begin("writing")
-        printer.get(response, value_only=print_value_only)
+        if raw:
+            _print_raw(session, response)
+        else:
+            printer.get(response, value_only=print_value_only)
     if not response.count:
         hint_at_prefix(session.streams, "get", args[0], is_range=bool(request.range_end))
+
+
+def _check_raw(session: Session, args: list[str], request: rpc.RangeRequest) -> None:
+    if len(args) > 1 or request.range_end or request.keys_only or request.count_only:
+        raise BadArgumentsError("--raw prints the value of one key")
+    # The variables of these flags are meant for all commands, so --raw overrules them.
+    if "write_out" in session.given or session.given.get("hex"):
+        raise BadArgumentsError("--raw goes with neither --write-out nor --hex")
+
+
+def _print_raw(session: Session, response: rpc.RangeResponse) -> None:
+    if not response.kvs:
+        from pykvctl.tasks import conditions  # noqa: PLC0415  # a plain get does without
+
+        conditions.answer_no(session, conditions.MISSING)
+    session.streams.write(response.kvs[0].value)

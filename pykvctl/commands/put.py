@@ -84,7 +84,8 @@ def check_ttl(ttl: int) -> None:
     usage="put [options] <key> <value>",
     short_help="Puts the given key into the store",
     help="Without <value> the value is read from standard input, as it is.\n"
-    "A value that starts with '-' must follow '--'. A put without --ttl removes the key's TTL.",
+    "A value that starts with '-' must follow '--'. A put without --ttl removes the key's TTL,\n"
+    "except with --if-value.",
 )
 @flag("--lease", type=STRING, default="0", help="Lease ID (in hexadecimal) to attach to the key")
 @flag(
@@ -96,11 +97,39 @@ def check_ttl(ttl: int) -> None:
 @flag("--prev-kv", type=BOOL, default=False, help="Print the previous pair")
 @flag("--ignore-value", type=BOOL, default=False, help="Keep the current value")
 @flag("--ignore-lease", type=BOOL, default=False, help="Keep the current lease")
-def put(session: Session, /, args: list[str], **flags: object) -> None:
+@flag("--if-absent", type=BOOL, default=False, help="Only if the key is missing; else exit 10")
+@flag("--if-value", type=STRING, default=None, help="Only if this is the value; else exit 10")
+def put(
+    session: Session, /, args: list[str], if_absent: bool, if_value: str | None, **flags: object
+) -> None:
     """Write a key and its value to the store."""
+    if if_absent and (if_value is not None or flags["ignore_value"] or flags["ignore_lease"]):
+        raise BadArgumentsError(
+            "--if-absent excludes --if-value, --ignore-value and --ignore-lease"
+        )
+    # An unquoted value with a blank shifts the arguments, and that mistake must not look like a no.
+    if (if_absent or if_value is not None) and len(args) > 2:
+        raise BadArgumentsError("put takes one key and one value: put quotes around each value")
     request = put_request(args, lambda: read_value(session), **flags)  # type: ignore[arg-type]
-    client = session.client
-
-    session.printer.put(client.unary(PUT, request, session.timeout_s))
+    if if_absent or if_value is not None:
+        response = _put_if(session, request, if_value, has_ttl=bool(flags["ttl"]))
+    else:
+        response = session.client.unary(PUT, request, session.timeout_s)
+    session.printer.put(response)
     if len(args) > 2:
         hint(session.streams, ONE_VALUE)
+
+
+def _put_if(
+    session: Session, request: rpc.PutRequest, expected: str | None, *, has_ttl: bool
+) -> rpc.PutResponse:
+    """Put if the key has the value `expected`, or for None if the key does not exist."""
+    from pykvctl.tasks import conditions  # noqa: PLC0415  # a plain put does without
+
+    if expected is None:
+        return conditions.put_if_absent(session, request)
+    # As in `compare_and_swap`, a key that is to expire must not become permanent.
+    if not (request.lease or has_ttl):
+        request.ignore_lease = True
+    write = rpc.RequestOp(request_put=request)
+    return conditions.write_if_value(session, request.key, expected, write).response_put

@@ -6,6 +6,7 @@ from typing import NoReturn, TypeVar
 from pykvctl.errors import BadArgumentsError, CommandError, ExitCode
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
+from pykvctl.tasks.conditions import answer_no
 from pykvctl.tasks.txntext import parse_compare, parse_operation
 from pykvctl.terminal.hints import hint
 from pykvctl.terminal.platforms import available
@@ -26,7 +27,8 @@ T = TypeVar("T")
     "one per line; an empty line ends each of the three. The input may end after a request.",
 )
 @flag("-i", "--interactive", type=BOOL, default=False, help="Print a prompt for each part")
-def txn(session: Session, args: list[str], interactive: bool) -> None:
+@flag("--exit-code", type=BOOL, default=False, help="Exit 10 if a compare is false")
+def txn(session: Session, args: list[str], interactive: bool, exit_code: bool) -> None:
     """Read the compares and both branches of a transaction, send it, and print the outcome."""
     if args:
         raise BadArgumentsError("txn command does not accept argument")
@@ -50,7 +52,10 @@ def txn(session: Session, args: list[str], interactive: bool) -> None:
         if not (interactive or stdin.isatty()) and (more := available(stdin).strip()):
             text = f"unexpected text after the failure requests: {quote(more.splitlines()[0])}"
             raise CommandError(text, ExitCode.INVALID_INPUT)
-    session.printer.txn(client.unary(TXN, request, session.timeout_s))
+    response = client.unary(TXN, request, session.timeout_s)
+    session.printer.txn(response)
+    if exit_code and not response.succeeded:
+        answer_no(session, "a compare is false")
 
 
 def _read_part(

@@ -74,10 +74,14 @@ def _exists(key: bytes) -> rpc.Compare:
     )
 
 
-def _conditions(key: bytes, value: str, index: int) -> list[rpc.Compare]:
-    """Return the compares for the v2 flags --[swap-]with-value and --[swap-]with-index."""
+def _conditions(key: bytes, value: str | None, index: int | None) -> list[rpc.Compare]:
+    """Return the compares for the v2 flags --[swap-]with-value and --[swap-]with-index.
+
+    Unlike in etcd's v2 client, an empty value and the index 0 are conditions too. They come from a
+    script's variables, and the script does not mean to write whatever the key holds.
+    """
     conditions = []
-    if value:
+    if value is not None:
         conditions.append(
             rpc.Compare(
                 key=key,
@@ -86,7 +90,7 @@ def _conditions(key: bytes, value: str, index: int) -> list[rpc.Compare]:
                 value=os.fsencode(value),
             )
         )
-    if index:
+    if index is not None:
         conditions.append(
             rpc.Compare(
                 key=key, target=rpc.Compare.MOD, result=rpc.Compare.EQUAL, mod_revision=index
@@ -125,26 +129,26 @@ def _write(
 
 
 def _compare_failed(
-    session: Session, present: kvpb.KeyValue, value: str, index: int, revision: int
+    session: Session, present: kvpb.KeyValue, value: str | None, index: int | None, revision: int
 ) -> NoReturn:
     pairs = []
-    if value and os.fsencode(value) != present.value:
+    if value is not None and os.fsencode(value) != present.value:
         pairs.append(b"%b != %b" % (os.fsencode(value), present.value))
-    if index and index != present.mod_revision:
+    if index is not None and index != present.mod_revision:
         pairs.append(b"%d != %d" % (index, present.mod_revision))
     _refuse(session, 101, "Compare failed", b"[%b]" % b" ".join(pairs), revision)
 
 
 @command("set", usage="set [options] <key> [value]", short_help="v2: sets a key", params=[PEERS])
 @_TTL
-@flag("--swap-with-value", type=STRING, default="", help="Only if this is the value")
-@flag("--swap-with-index", type=INT, default=0, help="Only if this is the mod revision")
+@flag("--swap-with-value", type=STRING, default=None, help="Only if this is the value")
+@flag("--swap-with-index", type=INT, default=None, help="Only if this is the mod revision")
 def set_key(
     session: Session,
     args: list[str],
     ttl: int,
-    swap_with_value: str,
-    swap_with_index: int,
+    swap_with_value: str | None,
+    swap_with_index: int | None,
     peers: list[str],
 ) -> None:
     """Put a pair and print its value."""
@@ -192,24 +196,25 @@ def update_key(session: Session, args: list[str], ttl: int, peers: list[str]) ->
 
 @command("rm", usage="rm [options] <key>", short_help="v2: removes a key", params=[PEERS])
 @flag("-r", "--recursive", type=BOOL, default=False, help="Also all keys under <key>/")
-@flag("--with-value", type=STRING, default="", help="Only if this is the value")
-@flag("--with-index", type=INT, default=0, help="Only if this is the mod revision")
+@flag("--with-value", type=STRING, default=None, help="Only if this is the value")
+@flag("--with-index", type=INT, default=None, help="Only if this is the mod revision")
 def remove(
     session: Session,
     args: list[str],
     recursive: bool,
-    with_value: str,
-    with_index: int,
+    with_value: str | None,
+    with_index: int | None,
     peers: list[str],
 ) -> None:
     """Delete a key and print the value it had; with `--recursive` delete what lies below too."""
     use_peers(session, peers)
     key = _key(session, args)
-    if recursive:
+    conditions = _conditions(key, with_value, with_index)
+    # As in etcd v2, a condition is about one key, and so deletes nothing below it.
+    if recursive and not conditions:
         _remove_below(session, key)
         return
     delete = rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=key, prev_kv=True))
-    conditions = _conditions(key, with_value, with_index)
     response, present = _transact(session, [_exists(key), *conditions], delete)
     revision = response.header.revision
     if response.succeeded:

@@ -45,7 +45,7 @@ def help_screen(line: Line, environ: Mapping[str, str], *, complete: bool = Fals
     if complete:
         screen.flags("Global flags", GLOBAL_OPTIONS)
     elif line.parent:
-        screen.text(_TO_GLOBAL_FLAGS)
+        screen.footnote(_TO_GLOBAL_FLAGS)
     return str(screen)
 
 

@@ -39,6 +39,8 @@ _TARGETS = {
     "value": rpc.Compare.VALUE,
     "lease": rpc.Compare.LEASE,
 }
+#: Flags of put, get and del that a transaction refuses: it has its own compares, and one output.
+_NOT_IN_A_TXN = frozenset({"if_absent", "if_value", "raw"})
 
 
 class TxnTextError(CommandError):
@@ -141,7 +143,12 @@ def _operation(command: Command, words: list[str], line: str) -> rpc.RequestOp:
             f"invalid txn request: {line} (too many arguments; put a key or value with blanks in "
             "'single quotes')"
         )
-    flags = parsed.params
+    if refused := _NOT_IN_A_TXN.intersection(parsed.given):
+        raise TxnTextError(
+            f"invalid txn request: {line} (--{min(refused).replace('_', '-')} cannot be part of a "
+            "transaction)"
+        )
+    flags = {name: value for name, value in parsed.params.items() if name not in _NOT_IN_A_TXN}
     if command is put:
         # Unlike the `put` command, never read a missing value from standard input, which carries
         # the transaction's text.

@@ -33,6 +33,10 @@ class HelpScreen:
         """Add paragraphs, which empty lines separate."""
         self._sections += [self._wrap(paragraph) for paragraph in text.split("\n\n")]
 
+    def footnote(self, text: str) -> None:
+        """Add a sentence to the last section, which saves the row of an empty line."""
+        self._sections[-1] += self._wrap(text)
+
     def usage(self, synopsis: str, example: str = "") -> None:
         """Add the form of a command line, and an example of it."""
         margin = " " * len("Example: " if example else "Usage: ")
