@@ -52,6 +52,8 @@ LOGGER = "etcd-client"
 #: Seconds for finding out why a call got no response. They are few, because the command has already
 #: waited as long as its user allows.
 DIAGNOSIS_S = 0.9
+#: The variables that name servers and so overrule PYKVD_URL, the stronger one first.
+_SERVER_VARIABLES = ("ETCDCTL_DISCOVERY_SRV", "ETCDCTL_ENDPOINTS")
 
 
 class Session:
@@ -145,7 +147,7 @@ class Session:
         Using PYKVD_URL prints a note on stderr, so that the user sees which store is meant.
         """
         has_flag = "endpoints" in self.given or self.given.get("discovery_srv")
-        has_variable = any(map(self.environ.get, ("ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV")))
+        has_variable = any(map(self.environ.get, _SERVER_VARIABLES))
         follows = self.follows_url_variable and not (has_flag or has_variable)
         if "url" not in self.given and not (follows and URL_VARIABLE in self.environ):
             return None
@@ -209,7 +211,28 @@ class Session:
             suffix = flags.discovery_srv_name
             insecure = flags.insecure_discovery
             found = discover(flags.discovery_srv, suffix, self.streams, insecure=insecure)
+        self._warn_of_overruled_url(found or flags.endpoints)
         return parse_endpoints(found) or self.reach(flags.endpoints)
+
+    def _warn_of_overruled_url(self, endpoints: list[str]) -> None:
+        """Warn if an ETCDCTL_* variable leads to other servers than PYKVD_URL does.
+
+        Having both is no error, because `auth app` gives an application both.
+        """
+        url = self.environ.get(URL_VARIABLE)
+        winner = next(filter(self.environ.get, _SERVER_VARIABLES), None)
+        if not (url and winner and self.follows_url_variable) or "url" in self.given:
+            return
+        from pykvctl.connection import named_servers  # noqa: PLC0415  # slow to import
+
+        ignored = named_servers.endpoints_of(url)
+        if ignored and not named_servers.have_a_server_in_common(ignored, endpoints):
+            self.warn(
+                visible(
+                    f"{URL_VARIABLE} names {','.join(ignored)}, but is ignored with its namespace: "
+                    f"{winner} leads to {without_logins(endpoints)}"
+                )
+            )
 
     def reach(self, texts: Collection[str]) -> list[Endpoint]:
         """Parse endpoints that the user gave as addresses or as `pykvd.open` directories."""

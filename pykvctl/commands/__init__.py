@@ -42,13 +42,16 @@ ROOT = Group(
         "downgrade": f"{_PACKAGE}.downgrade:downgrade",
         "help": f"{_PACKAGE}.help:help_command",
     },
-    # The commands that etcdctl 3.6 does not have: pykvctl's own, etcdutl's, and those of etcd v2.
+    # The commands that etcdctl 3.6 does not have: pykvctl's own, and etcdutl's.
     extra={
         "history": f"{_PACKAGE}.history:history",
         "diff": f"{_PACKAGE}.diff:diff",
         "undo": f"{_PACKAGE}.undo:undo",
         "export": f"{_PACKAGE}.transfer:export",
         "import": f"{_PACKAGE}.transfer:import_",
+        "follow": f"{_PACKAGE}.follow:follow",
+        "register": f"{_PACKAGE}.register:register",
+        "whoami": f"{_PACKAGE}.whoami:whoami",
         "tree": f"{_PACKAGE}.tree:tree",
         "init": f"{_PACKAGE}.init:init",
         "hosts": f"{_PACKAGE}.hosts:hosts",
@@ -65,11 +68,14 @@ ROOT = Group(
         "migrate": f"{_PACKAGE}.data_dir:migrate",
         "migrate-from": f"{_PACKAGE}.migrate_from:migrate_from",
         "options": f"{_PACKAGE}.help:options",
+        "ls": f"{_PACKAGE}.v2:list_keys",
+    },
+    # The commands of etcd v2.
+    outdated={
         "set": f"{_PACKAGE}.v2:set_key",
         "mk": f"{_PACKAGE}.v2:make_key",
         "update": f"{_PACKAGE}.v2:update_key",
         "rm": f"{_PACKAGE}.v2:remove",
-        "ls": f"{_PACKAGE}.v2:list_keys",
         "cluster-health": f"{_PACKAGE}.cluster_health:cluster_health",
         "mkdir": f"{_PACKAGE}.retired:mkdir",
         "setdir": f"{_PACKAGE}.retired:setdir",

@@ -71,8 +71,9 @@ def _run(session: Session, program: list[str], held: "Held") -> None:
     """Run the command until it ends or the lock is lost; pykvctl exits with its status."""
     variables = {"ETCD_LOCK_KEY": os.fsdecode(held.key), "ETCD_LOCK_REV": str(held.revision)}
     with uninterrupted():
-        status, reason = run_program(program, {**session.environ, **variables}, held.lost)
+        status, reason = run_program(program, {**session.environ, **variables}, held.lost.is_set)
     if held.lost.is_set():
         raise CommandError(f"{EXPIRED}: the lock was lost while the command ran")
     if reason:
-        raise CommandError(reason, own_status(status))
+        # As in etcdctl, any signal gives the status -1.
+        raise CommandError(reason, own_status(max(status, -1)))

@@ -1,4 +1,4 @@
-"""schedule: show the past and next runs of the Python client's schedules (recurring tasks)."""
+"""schedule: show the past and next runs of schedules (recurring tasks)."""
 
 import os
 from dataclasses import asdict
@@ -22,15 +22,19 @@ T = TypeVar("T")
 _COLUMNS = "name", "expression", "last run", "host", "duration", "error", "running", "next run"
 _NONE = "-"
 
-schedule = Group("schedule", short_help="Shows the schedules of the Python client")
+schedule = Group(
+    "schedule",
+    short_help="Runs and shows recurring tasks",
+    extra={"run": "pykvctl.commands.schedule_run:run"},
+)
 
 
 @schedule.command(
     "status",
     usage="status <name>",
     short_help="Shows a schedule's last run and its next time",
-    help="The name is that of schedule(). Times are in the schedule's zone. The next run is\n"
-    "overdue if no process has taken it up.",
+    help="The name is that of `schedule run` or schedule(). Times are in the schedule's zone.\n"
+    "The next run is overdue if no process has taken it up.",
 )
 def status(session: Session, args: list[str]) -> None:
     """Print one schedule, with a line for each field, such as its last run and its next."""

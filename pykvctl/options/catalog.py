@@ -38,6 +38,7 @@ CATALOG: dict[str, CatalogEntry] = {
     "watch": CatalogEntry(
         KEYS, "pykvctl watch /app/ --prefix -- sh -c 'echo $ETCD_WATCH_KEY changed'"
     ),
+    "follow": CatalogEntry(KEYS, "pykvctl follow /app/ -- ./render.sh"),
     "ls": CatalogEntry(KEYS, "pykvctl ls /app -p"),
     "tree": CatalogEntry(KEYS, "pykvctl tree /registry/ --depth 2"),
     "export": CatalogEntry(KEYS, "pykvctl export /app/ app.yaml"),
@@ -57,6 +58,7 @@ CATALOG: dict[str, CatalogEntry] = {
     "lease list": CatalogEntry(LEASES, "pykvctl lease list"),
     "lease keep-alive": CatalogEntry(LEASES, "pykvctl lease keep-alive 694d8bd16d5f6d0b"),
     "lock": CatalogEntry(LEASES, "pykvctl lock locks/backup -- ./backup.sh"),
+    "register": CatalogEntry(LEASES, "pykvctl register services/web/a 10.0.0.1:80 -- ./serve"),
     "elect": CatalogEntry(LEASES, "pykvctl elect elections/scheduler $(hostname)"),
     "queue list": CatalogEntry(QUEUES, "pykvctl queue list queues/"),
     "queue show": CatalogEntry(QUEUES, "pykvctl queue show queues/mail"),
@@ -66,6 +68,7 @@ CATALOG: dict[str, CatalogEntry] = {
     "queue failed": CatalogEntry(QUEUES, "pykvctl queue failed queues/mail --namespace /shop/"),
     "queue retry": CatalogEntry(QUEUES, "pykvctl queue retry queues/mail --all"),
     "schedule status": CatalogEntry(QUEUES, "pykvctl schedule status schedules/report"),
+    "schedule run": CatalogEntry(QUEUES, "pykvctl schedule run schedules/dump @daily -- ./dump.sh"),
     "schedule list": CatalogEntry(QUEUES, "pykvctl schedule list schedules/ -w table"),
     "init": CatalogEntry(CLUSTER, "pykvctl init n1.example.com n2.example.com n3.example.com"),
     "hosts install": CatalogEntry(CLUSTER, "pykvctl hosts install ./pykvd --compile"),
@@ -133,6 +136,7 @@ CATALOG: dict[str, CatalogEntry] = {
     "auth app": CatalogEntry(ACCESS, "pykvctl auth app shop /shop/"),
     "auth enable": CatalogEntry(ACCESS, "pykvctl auth enable"),
     "auth disable": CatalogEntry(ACCESS, "pykvctl --user root auth disable"),
+    "whoami": CatalogEntry(ACCESS, "pykvctl whoami"),
     "auth status": CatalogEntry(ACCESS, "pykvctl auth status"),
     "user add": CatalogEntry(ACCESS, "pykvctl user add alice"),
     "user delete": CatalogEntry(ACCESS, "pykvctl user delete alice"),

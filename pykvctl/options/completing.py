@@ -72,7 +72,7 @@ def _arguments(node: Command | Group, line: Line) -> Iterable[Candidate]:
     """The candidates for an argument, from the synopsis of the command."""
     if isinstance(node, Group):
         # After an unknown command there is nothing to complete.
-        names = [] if line.args else node.names()
+        names = [] if line.args else node.suggested_names()
         return [(name, node.load(name).short_help) for name in names]
     if "[exec-command" in node.usage:
         program = line.dash is not None if "[--]" in node.usage else line.args

@@ -48,6 +48,12 @@ class Held:
             pass
 
 
+def lease_maker(client: Client) -> Callable[[int, int, float], Lease]:
+    """Return what makes the leases of a recipe's `Session`, which this client then renews."""
+    renewer = Renewer(client.runner, Keeper(client.engine))
+    return partial(Lease, client.runner, client.engine, renewer)
+
+
 def hold(
     client: Client,
     name: bytes,
@@ -66,8 +72,7 @@ def hold(
     lease ends before `use` begins, or is found to be gone afterwards; and RequestError.
     """
     engine = client.engine
-    runner = client.runner
-    make = partial(Lease, runner, engine, Renewer(runner, Keeper(engine)))
+    make = lease_maker(client)
     session = Session(engine, ttl, None, make)
     held = None
     # A signal may come twice, from the terminal and from a wrapper that passes it on. So the

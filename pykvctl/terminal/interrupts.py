@@ -6,7 +6,7 @@ must not interrupt the cleaning up after the first.
 
 import signal
 import sys
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import NoReturn, TypeVar
@@ -167,7 +167,7 @@ def ending_by_hangup() -> Iterator[None]:
 
     A signal that is ignored, as under nohup, stays ignored.
     """
-    numbers = [getattr(signal, name) for name in ("SIGHUP", "SIGQUIT") if hasattr(signal, name)]
+    numbers = signals_named("SIGHUP", "SIGQUIT")
     before = {number: signal.getsignal(number) for number in numbers if _ending}
 
     def interrupt_once(number: int, frame: FrameType | None) -> None:
@@ -199,6 +199,31 @@ def uninterrupted() -> Iterator[None]:
             yield
         finally:
             take_early()
+
+
+def signals_named(*names: str) -> list[int]:
+    """Return the numbers of those of the signals that this platform has."""
+    return [getattr(signal, name) for name in names if hasattr(signal, name)]
+
+
+@contextmanager
+def recording(numbers: Iterable[int]) -> Iterator[list[int]]:
+    """Append these signals to the yielded list as they come, instead of acting on them.
+
+    The caller polls the list: a handler that took a lock could find it held by its own thread. A
+    signal that is ignored, as under nohup, stays ignored.
+    """
+    received: list[int] = []
+    before = {
+        number: signal.signal(number, lambda number, _: received.append(number))
+        for number in numbers
+        if signal.getsignal(number) != signal.SIG_IGN
+    }
+    try:
+        yield received
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, _ignore if _ending else handler)
 
 
 def take_early() -> int:

@@ -66,6 +66,17 @@ def is_taken(terminal: int) -> bool:
     return False
 
 
+def is_in_foreground() -> bool:
+    """Whether Ctrl-C on a terminal would reach this process, and the children in its group."""
+    if sys.platform == "win32":
+        return True
+    try:
+        with open("/dev/tty", "rb", buffering=0) as terminal:
+            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+    except OSError:
+        return False
+
+
 def wait_for_line(terminal: BinaryIO) -> None:
     """Wait until a line is typed: a blocking read would miss a Ctrl-C that came just before it."""
     # Skip the wait on Windows, where `select` works only on sockets.

@@ -3,14 +3,14 @@
 import os
 import signal
 import subprocess
-import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import BinaryIO
 
-from pykvctl.terminal.interrupts import take_early
-from pykvctl.terminal.platforms import end_without_signals, find_program
+from pykvctl.terminal.interrupts import signals_named, take_early
+from pykvctl.terminal.platforms import end_without_signals, find_program, is_in_foreground
 from pykvd.common.gotext.quoting import quote
 
 #: Go names the signals up to SIGTERM as the C library does, in lower case, and numbers the others.
@@ -18,49 +18,68 @@ LAST_NAMED = signal.SIGTERM
 #: Seconds that a child program gets to exit after SIGTERM, before it gets SIGKILL.
 GRACE_S = 5.0
 POLL_S = 0.02
+_FROM_KEYS = signals_named("SIGINT", "SIGQUIT")
+
+
+def _as_first_process() -> int:
+    """Return a signal to pass on if pykvctl is a container's first process, which gets them all."""
+    return take_early() if os.getpid() == 1 else 0
 
 
 def run_program(
-    program: list[str], environ: Mapping[str, str], stop: threading.Event | None = None
+    program: list[str],
+    environ: Mapping[str, str],
+    must_end: Callable[[], bool] | None = None,
+    *,
+    stdin: BinaryIO | int | None = subprocess.DEVNULL,
+    next_signal: Callable[[], int] = _as_first_process,
+    is_shielded: bool = False,
 ) -> tuple[int, str]:
-    """Run a command without input; returns its exit status, and why it failed as in etcdctl.
+    """Run a command; returns its exit status, and why it failed as in etcdctl.
 
-    The status is -1 for a command killed by a signal, 1 for one that cannot be started. Once `stop`
-    is set, the command and its descendants are terminated.
+    The status is minus the signal for a command that one has killed, and 1 for a command that
+    cannot be started.
+
+    Args:
+        program: the command's words.
+        environ: its variables.
+        must_end: polled while the command runs; once true, it and its descendants are terminated.
+        stdin: its standard input, as for `subprocess`.
+        next_signal: polled together with `must_end`; returns a signal to pass on, or 0.
+        is_shielded: whether to keep Ctrl-C from the command, so that `must_end` alone decides.
+
     """
     words = [find_program(program[0]), *program[1:]]
+    own_session = is_shielded and is_in_foreground()
     try:
         # The program inherits the descriptors that the shell gave pykvctl, as for `<(...)`. Those
         # that Python has opened are closed at the exec.
         with subprocess.Popen(
-            words, stdin=subprocess.DEVNULL, env=environ, close_fds=False
+            words, stdin=stdin, env=environ, close_fds=False, start_new_session=own_session
         ) as process:
-            status = _wait(process, stop)
+            if must_end:
+                _supervise(process, must_end, next_signal)
+            status = process.wait()
     except FileNotFoundError:
         return 1, f"exec: {quote(program[0])}: executable file not found in $PATH"
     except OSError as error:
         return 1, f"fork/exec {program[0]}: {(error.strerror or str(error)).lower()}"
     if status < 0:
-        return -1, f"signal: {_signal_name(-status)}"
+        return status, f"signal: {_signal_name(-status)}"
     return status, f"exit status {status}" if status else ""
 
 
-def _wait(process: "subprocess.Popen[bytes]", stop: threading.Event | None) -> int:
-    while stop is not None and process.poll() is None:
-        if stop.wait(POLL_S):
+def _supervise(
+    process: "subprocess.Popen[bytes]", must_end: Callable[[], bool], next_signal: Callable[[], int]
+) -> None:
+    while process.poll() is None:
+        if must_end():
             _terminate(process)
-        elif os.getpid() == 1 and (number := take_early()):
-            _forward(process, number)
-    return process.wait()
-
-
-def _forward(process: "subprocess.Popen[bytes]", number: int) -> None:
-    """Forward a signal to the child when pykvctl is a container's first process.
-
-    Only that process gets the container's signals, but a terminal's Ctrl-C reaches the child too.
-    """
-    if number != signal.SIGINT or not os.isatty(0):
-        process.send_signal(number)
+        elif not (number := next_signal()):
+            time.sleep(POLL_S)
+        # A terminal has sent the signals of its keys to the command too.
+        elif not (number in _FROM_KEYS and is_in_foreground()):
+            process.send_signal(number)
 
 
 def _terminate(process: "subprocess.Popen[bytes]") -> None:

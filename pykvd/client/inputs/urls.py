@@ -125,7 +125,7 @@ def _login(text: str) -> dict[str, str]:
 
 def _endpoints(hosts: str) -> list[str]:
     try:
-        return [Endpoint.parse(f"http://{each}").authority for each in hosts.split(",")]
+        return [Endpoint.parse(f"http://{each.strip()}").authority for each in hosts.split(",")]
     except EndpointError:
         raise ValueError(f"expected HOST[:PORT], or several with commas{_ESCAPING}") from None
 

@@ -343,6 +343,11 @@ class Replica(Generic[V]):
             raise errors.ResourceExhausted(self._excess)
         return self.data
 
+    def state(self) -> tuple[int, dict[str, V]]:
+        """Return the copy's revision, and all its keys as of exactly that revision."""
+        with self._lock:
+            return self.revision, self.readable().copy()
+
     def pick(self, names: Iterable[str]) -> dict[str, V]:
         """Return those of the keys that exist, as of one revision, without copying all others."""
         with self._lock:

@@ -160,7 +160,8 @@ class Group(Command, click.Group):
 
     A unique beginning of a command's name is enough. `lazy` maps names to `module:attribute`, which
     is imported when it is needed. `extra` is the same for commands that etcd does not have: they
-    never change what a shortened name means.
+    never change what a shortened name means. `outdated` is the same again, for commands that are
+    accepted, but never suggested.
     """
 
     allow_interspersed_args = True
@@ -171,15 +172,21 @@ class Group(Command, click.Group):
         *,
         lazy: dict[str, str] | None = None,
         extra: dict[str, str] | None = None,
+        outdated: dict[str, str] | None = None,
         **attributes: Any,
     ) -> None:
         super().__init__(name, **{"no_args_is_help": False} | attributes)
         self.lazy = lazy or {}
-        self.extra = extra or {}
+        self.outdated = outdated or {}
+        self.extra = (extra or {}) | self.outdated
 
     def names(self) -> list[str]:
         """The names of all commands, in the order of their declaration."""
         return list(dict.fromkeys([*self.lazy, *self.commands, *self.extra]))
+
+    def suggested_names(self) -> list[str]:
+        """The names that a user is offered, after a typing mistake or as completions."""
+        return [name for name in self.names() if name not in self.outdated]
 
     def load(self, name: str) -> Any:
         """The command that is called exactly `name`."""
@@ -221,7 +228,8 @@ class Group(Command, click.Group):
     def similar(self, word: str) -> list[str]:
         """Suggest command names: the nearest within two edits of `word`, and its completions."""
         typed = word.lower().encode("utf-8", "surrogateescape")
-        distances = {name: _distance(typed, name.encode()) for name in self.names() if word}
+        names = self.suggested_names() if word else []
+        distances = {name: _distance(typed, name.encode()) for name in names}
         least = min([2, *distances.values()])
         return [
             name for name, n in distances.items() if n == least or name.startswith(word.lower())

@@ -41,6 +41,7 @@ lease timetolive {lease}
 lease keep-alive --once {lease}
 lease revoke {lease}
 lock l -- {python} -c pass
+register r v -- {python} -c pass
 put __failed/jobs/a/1 job
 queue failed jobs
 queue retry jobs --all
@@ -105,6 +106,7 @@ user revoke-role u r
 user delete u
 role delete r
 auth status
+whoami
 user add root:p
 auth enable
 auth disable --user root:p
@@ -119,6 +121,8 @@ ON_A_TERMINAL = {
     "top": "default",
     "watch k --rev=1": "PUT",
     "elect e candidate": "candidate",
+    "follow k -- /bin/cat": '"k": "v"',
+    "schedule run s 1h -- /bin/echo has run": "has run",
 }
 #: Commands that print nothing for long, but write keys below /written/.
 WRITING = ("check perf --prefix /written/", "make-mirror --prefix k --dest-prefix /written/ {url}")

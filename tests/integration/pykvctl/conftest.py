@@ -2,10 +2,13 @@
 
 import os
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.harness import ETCD, PYKVD, Kind, Server, running
+from tests.integration.pykvctl.runner import run_cli
+from tests.integration.pykvctl.services import Site, site_at
 
 PEER_URL = "http://127.0.0.1:32380"
 
@@ -34,3 +37,24 @@ def server(request: pytest.FixtureRequest) -> Iterator[Server]:
     """A server with an empty store for all tests of a module."""
     with running(request.param) as started:
         yield started
+
+
+@pytest.fixture(scope="module", params=installed_kinds(), ids=lambda kind: kind.name)
+def guarded(request: pytest.FixtureRequest) -> Iterator[Server]:
+    """A server with auth on. The user `ann` has the password `secret`, and only `routes/`."""
+    with running(request.param, ["--bcrypt-cost=4"]) as started:
+        for line in (
+            *("user add root:r", "user grant-role root root", "user add ann:secret"),
+            *("role add web", "role grant-permission web readwrite routes/ --prefix"),
+            *("user grant-role ann web", "auth enable"),
+        ):
+            flags = f"--endpoints={started.endpoint}", "--command-timeout=60s"
+            assert run_cli([*flags, *line.split()], {})[2] == 0
+        yield started
+
+
+@pytest.fixture
+def site(server: Server, tmp_path: Path) -> Iterator[Site]:
+    """A folder and a namespace for commands that serve until a signal."""
+    with site_at(tmp_path, server.endpoint) as made:
+        yield made

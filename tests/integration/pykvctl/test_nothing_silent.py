@@ -82,28 +82,22 @@ def test_a_lost_lock_ends_the_command_and_its_children(server, tmp_path, how):
 def test_a_command_that_ignores_sigterm_after_its_lock_is_lost_is_killed(
     monkeypatch, tmp_path: Path
 ):
-    class OnceReady:
-        def wait(self, _seconds):
-            return (tmp_path / "ready").exists()
-
+    is_ready = (tmp_path / "ready").exists
     monkeypatch.setattr(programs, "GRACE_S", 0.1)
     script = f"trap '' TERM; touch {tmp_path}/ready; sleep 600"
-    ended = programs.run_program(["sh", "-c", script], {"PATH": "/usr/bin:/bin"}, OnceReady())
-    assert ended == (-1, "signal: killed")
+    ended = programs.run_program(["sh", "-c", script], {"PATH": "/usr/bin:/bin"}, is_ready)
+    assert ended == (-9, "signal: killed")
 
 
 def test_losing_a_lock_signals_parent_shells_before_their_children(monkeypatch, tmp_path: Path):
     """Or it would go on to its next command, without the lock."""
 
-    class OnceReady:
-        def wait(self, _seconds):
-            return (tmp_path / "ready").exists()
-
+    is_ready = (tmp_path / "ready").exists
     script, signalled, kill = tmp_path / "nested.sh", [], os.kill
     script.write_text(
         f"echo $$ >> {tmp_path}/pids\n"
         f"if [ $1 -gt 0 ]; then sh $0 $(($1 - 1)); else touch {tmp_path}/ready; sleep 600; fi; true"
     )
     monkeypatch.setattr(os, "kill", lambda pid, number: (signalled.append(pid), kill(pid, number)))
-    programs.run_program(["sh", str(script), "17"], {"PATH": "/usr/bin:/bin"}, OnceReady())
+    programs.run_program(["sh", str(script), "17"], {"PATH": "/usr/bin:/bin"}, is_ready)
     assert signalled[:18] == [int(pid) for pid in (tmp_path / "pids").read_text().split()]

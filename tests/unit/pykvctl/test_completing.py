@@ -37,7 +37,12 @@ def test_command_names_are_completed_from_their_prefix() -> None:
 
 def test_flag_names_are_completed_for_the_current_command() -> None:
     assert proposed("get", "--or") == ["--order"]
-    assert proposed("put", "--")[:4] == ["--ignore-lease", "--ignore-value", "--lease", "--prev-kv"]
+    assert proposed("put", "--")[:4] == [
+        "--if-absent",
+        "--if-value",
+        "--ignore-lease",
+        "--ignore-value",
+    ]
     assert "--endpoints" in proposed("put", "--")
     assert proposed("endpoint", "status", "--clu") == ["--cluster"]
 
@@ -82,7 +87,7 @@ def test_shell_completion_offers_exactly_the_subcommands_of_each_group() -> None
 
     def walk(group: Group, path: list[str]) -> None:
         names = proposed(*path, "")
-        assert names == group.names()
+        assert names == group.suggested_names()
         for name in names:
             line = ROOT.read([*path, name])
             node = line.command

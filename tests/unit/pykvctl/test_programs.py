@@ -24,7 +24,7 @@ def test_a_child_process_killed_by_a_signal_is_reported_with_gos_signal_name(
     number: int, name: str
 ) -> None:
     program = ["sh", "-c", f"kill -{int(number)} $$"]
-    assert run_program(program, ENVIRON) == (-1, f"signal: {name}")
+    assert run_program(program, ENVIRON) == (-number, f"signal: {name}")
 
 
 def test_a_child_process_exit_status_is_returned_with_its_message() -> None:
