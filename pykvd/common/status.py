@@ -59,8 +59,10 @@ _CODES = frozenset(Code)
 class RpcError(Exception):
     """The failure of a call as the client sees it: a gRPC status code and a text."""
 
-    def __init__(self, code: int, message: str) -> None:
+    def __init__(self, code: int, message: str, denied: tuple[bytes, bytes] | None = None) -> None:
         super().__init__(code, message)
+        self.denied = denied
+        """The key and the range end that the caller may not use, for the log; never sent."""
         self.code = code
         """The gRPC status code."""
         self.message = message

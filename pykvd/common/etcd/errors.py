@@ -106,9 +106,9 @@ class Failure(Enum):
         """The status message, with etcd's prefix."""
         return f"etcdserver: {self.value[1]}"
 
-    def error(self) -> RpcError:
-        """A new exception of this kind."""
-        return RpcError(self.code, self.text)
+    def error(self, denied: tuple[bytes, bytes] | None = None) -> RpcError:
+        """A new exception of this kind; for `denied` see `RpcError`."""
+        return RpcError(self.code, self.text, denied)
 
     @staticmethod
     def of(error: BaseException) -> "Failure | None":

@@ -131,12 +131,12 @@ class AuthStore:
     def check_read(self, caller: Identity | None, key: bytes, range_end: bytes = b"") -> None:
         """Raise unless the caller may read every key of the range."""
         if not self.grants_of(caller).read.covers(key, range_end):
-            raise Failure.PERMISSION_DENIED.error()
+            raise Failure.PERMISSION_DENIED.error((key, range_end))
 
     def check_write(self, caller: Identity | None, key: bytes, range_end: bytes = b"") -> None:
         """Raise unless the caller may write every key of the range."""
         if not self.grants_of(caller).write.covers(key, range_end):
-            raise Failure.PERMISSION_DENIED.error()
+            raise Failure.PERMISSION_DENIED.error((key, range_end))
 
     def grants_of(self, caller: Identity | None) -> Grants:
         """The caller's permissions; raises if its credentials are invalid or outdated."""

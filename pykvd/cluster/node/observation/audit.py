@@ -123,7 +123,7 @@ class Audit:
                 user=_name(caller),
                 peer=peer,
                 reason=error.message,
-                **_cut(fields),
+                **_cut(fields | _denied_keys(error)),
             )
 
     def _sum_up(self) -> None:
@@ -133,6 +133,20 @@ class Audit:
 
 def _name(caller: Identity | None) -> str:
     return name_of(caller)[:MAX_SHOWN]
+
+
+def _denied_keys(error: RpcError) -> dict[str, object]:
+    """Return the log fields that tell an operator which permission is missing.
+
+    Of a single key only the folder is shown, because its last part may be a secret, such as the
+    token of a session.
+    """
+    if error.denied is None:
+        return {}
+    key, range_end = error.denied
+    if range_end in {b"", key + b"\0"}:
+        return {"folder": key[: key.rfind(b"/") + 1]}
+    return {"key": key, "range_end": range_end}
 
 
 def _cut(fields: dict[str, object]) -> dict[str, object]:

@@ -250,7 +250,7 @@ class Batches:
                     failed += 1
                 # Keep a copy of the error without its traceback, which would form a reference
                 # cycle.
-                outcomes.append(RpcError(error.code, error.message))
+                outcomes.append(RpcError(error.code, error.message, error.denied))
         return failed
 
     def _finish(self, work: Work[T]) -> Work[T]:
