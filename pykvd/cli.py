@@ -107,10 +107,10 @@ def run(arguments: Sequence[str]) -> int:
         # Imported late, because starting a server does not need the help texts.
         from pykvd.config.usage import help_screen, usage  # noqa: PLC0415
 
+        complete = isinstance(request, CompleteHelpRequested)
         if sys.stdout and is_fancy(sys.stdout, os.environ):
-            complete = isinstance(request, CompleteHelpRequested)
             return _print(help_screen(os.environ, complete=complete))
-        return _print(usage())
+        return _print(usage(complete=complete))
     except ConfigError as error:
         _report(error, is_readable=is_started_by_person())
     except click.ClickException as error:

@@ -59,6 +59,10 @@ HINTS = {
     r"unknown flag: --key-file\s[^']*'pykvctl (backup list) ": (
         r"\1 reads only the names of objects, and needs no key"
     ),
+    r"unknown flag: --timeout\s[^']*'pykvctl (lock|elect) ": (
+        r"\1 waits without a limit; `timeout 10m pykvctl \1 ...` limits the wait and the work "
+        "together"
+    ),
     **{
         rf"unknown (?:flag:|shorthand flag: '.' in) ({old})(?![\w-])": (
             rf"\1 is an etcd v2 flag; use {new}"

@@ -1,4 +1,4 @@
-"""The help texts: all flags for a pipe, and a screen of the common flags for a terminal."""
+"""The help texts: a list of the flags for a pipe, and a screen of common ones for a terminal."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ Usage:
   pykvd gateway start --help     forward TCP connections to a cluster
   pykvd grpc-proxy start --help  proxy a cluster's gRPC API
   pykvd --version                print the version
+  pykvd --help-all               also list etcd's flags that have no effect here
 
 Examples:
   pykvd --data-dir /var/lib/pykvd
@@ -58,11 +59,15 @@ _COMMANDS = (
 )
 
 
-def usage() -> str:
-    """The output of `--help`: examples, then every flag by subject with its default."""
+def usage(*, complete: bool) -> str:
+    """The help for a pipe: examples, then the flags by subject with their defaults.
+
+    Flags without an effect are left out, unless `complete`.
+    """
     parts = [_HEAD]
     for title, options in GROUPS.items():
-        parts.append(f"\n{title}:\n" + "".join(_lines(options)))
+        listed = tuple(each for each in options if complete or each.flag not in NO_EFFECT)
+        parts.append(f"\n{title}:\n" + "".join(_lines(listed)))
     return "".join(parts)
 
 

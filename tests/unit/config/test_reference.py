@@ -108,8 +108,14 @@ def test_every_options_default_survives_formatting_and_parsing() -> None:
         assert option.kind.parse(option.kind.show(option.default)) == option.default
 
 
-def test_help_has_every_option() -> None:
-    text = usage()
+def test_help_leaves_out_just_the_options_without_effect() -> None:
+    text = usage(complete=False)
+    assert {flag for flag in OPTIONS if f"\n  --{flag} " not in text} == NO_EFFECT
+    assert ":\n\n" not in text, "a subject has no flag left"
+
+
+def test_the_complete_help_has_every_option() -> None:
+    text = usage(complete=True)
     assert all(f"  --{flag} " in text for flag in OPTIONS)
     assert max(map(len, text.splitlines())) <= 120
 

@@ -10,6 +10,8 @@ from pykvctl.commands import ROOT
 from pykvctl.commands.retired import Retired
 from pykvctl.dispatch import run
 from pykvctl.errors import BadArgumentsError
+from pykvctl.options.catalog import CATALOG, V2
+from pykvctl.options.completing import candidates
 from pykvctl.options.usage import leaves
 from pykvctl.terminal.streams import Streams
 from pykvd.common.flags.commands import FlagError
@@ -33,10 +35,22 @@ def test_a_command_group_refuses_an_unknown_subcommand(group):
 
 @pytest.mark.parametrize("group", GROUPS)
 def test_a_misspelt_subcommand_gets_a_did_you_mean_suggestion(group):
-    for name in ROOT.read(group.split()).command.names():
+    for name in ROOT.read(group.split()).command.suggested_names():
         _, err, status = cli(*group.split(), name + "q", "argument")
         assert status == 1
         assert f"Did you mean this?\n\t{name}\n" in err
+
+
+def test_the_commands_of_v2_are_accepted_but_never_suggested():
+    for name in (name for name, entry in CATALOG.items() if entry.topic == V2):
+        assert f"\t{name}\n" not in cli(name + "q")[1]
+        assert name not in dict(candidates(ROOT, [name]))
+        assert cli(name, "--help")[2] == 0
+
+
+def test_the_hint_for_a_timeout_of_lock_does_not_advise_the_dial_timeout():
+    hint = cli("lock", "--timeout=5s", "name")[1].splitlines()[-1]
+    assert hint.startswith("hint: lock waits without a limit; `timeout 10m pykvctl lock ...`")
 
 
 def test_an_unknown_subcommand_without_a_close_match_lists_all_subcommands():
