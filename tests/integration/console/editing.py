@@ -1,5 +1,8 @@
 """Helpers that fill in and confirm the console's dialogs in a browser test."""
 
+import json
+from contextlib import contextmanager
+
 from tests.integration.console.browser import press, reload
 
 
@@ -47,3 +50,37 @@ def finish(dialog, name):
 
 def file(name, content):
     return {"name": name, "mimeType": "application/octet-stream", "buffer": content}
+
+
+def export_of(values):
+    """A file for Import with these keys and values."""
+    return [file("a.json", json.dumps(values).encode())]
+
+
+@contextmanager
+def losing_a_reply(page, path="kv/txn", *, skip=0, arrives=True):
+    """Lose the reply to one write to `path`, after `skip` others; unless it `arrives`, the request.
+
+    The block must wait for the page to notice.
+    """
+    writes = []
+
+    def lose(route):
+        body = route.request.post_data
+        # The page also reads by transactions.
+        is_write = path != "kv/txn" or "request_put" in body or "request_delete_range" in body
+        if is_write:
+            writes.append(body)
+        if not is_write or len(writes) != skip + 1:
+            route.continue_()
+            return
+        if arrives:
+            route.fetch()
+        route.abort()
+
+    page.route(f"**/{path}", lose)
+    try:
+        yield
+    finally:
+        page.unroute(f"**/{path}", lose)
+    assert len(writes) > skip

@@ -8,7 +8,7 @@ import pytest
 from tests.harness.freezing import frozen
 from tests.harness.listener import listening
 from tests.integration.console.browser import console, focused, press
-from tests.integration.console.editing import review_edit, save
+from tests.integration.console.editing import below, finish, losing_a_reply, review_edit, save
 
 WARNS_OF_LEAVING = "!dispatchEvent(new Event('beforeunload', { cancelable: true }))"
 #: Presses Save again as soon as the conflict is shown, as the second of two quick presses does.
@@ -27,20 +27,6 @@ SLOW_FILE = """() => {
 CLOSED_PICKER = """() => {
   window.showSaveFilePicker = () => Promise.reject(new DOMException("aborted", "AbortError"));
 }"""
-
-
-def lose_next_reply(page):
-    """Lose the reply to the next write; the page also reads by transactions."""
-    lost = []
-
-    def lose(route):
-        if lost or "request_put" not in route.request.post_data:
-            route.continue_()
-            return
-        lost.append(route.fetch())
-        route.abort()
-
-    page.route("**/kv/txn", lose)
 
 
 def test_a_second_press_of_save_leaves_the_conflict_with_its_bytes_and_lease(tab, client):
@@ -65,9 +51,9 @@ def test_a_save_shows_that_it_waits_and_recognises_its_own_write(tab, server, cl
     client.put("/waits", "old")
     dialog = review_edit(tab, "/waits", "new")
     assert page.evaluate(WARNS_OF_LEAVING)
-    lose_next_reply(page)
-    press(dialog, "Save")
-    dialog.get_by_text("may have been made").wait_for()
+    with losing_a_reply(page):
+        press(dialog, "Save")
+        dialog.get_by_text("may have been made").wait_for()
     save(dialog)
     assert (client.get("/waits").value, client.get("/waits").version) == (b"new", 2)
     assert not page.evaluate(WARNS_OF_LEAVING)
@@ -249,3 +235,6 @@ def test_a_rename_names_a_key_that_was_written_into_the_folder_meanwhile(tab, cl
     dialog.get_by_text("still under the old name: /before/late.").wait_for()
     page.unroute("**/kv/txn")
     press(dialog, "Close")
+    press(page, "Undo")
+    finish(dialog, "Restore 70 keys and delete 70 keys")
+    assert (len(below(client, "/before/")), below(client, "/after/")) == (71, {})

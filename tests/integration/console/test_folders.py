@@ -10,7 +10,7 @@ from pykvd import Client
 from pykvd.client import put
 from tests.harness import PYKVD, running
 from tests.integration.console.browser import console, press, reload
-from tests.integration.console.editing import below, file, finish, review
+from tests.integration.console.editing import below, export_of, file, finish, review
 from tests.integration.pykvctl.runner import run_cli
 
 if TYPE_CHECKING:
@@ -250,20 +250,38 @@ def test_the_console_and_pykvctl_can_import_each_others_exports(
     assert below(client, prefix) == AWKWARD
 
 
-def test_an_export_is_imported_into_another_folder(tab, client, tmp_path):
+def test_an_import_into_another_folder_asks_which_folder_of_the_file_to_replace(
+    tab, client, tmp_path
+):
     client.put_many({"/src/db/host": "h", "/src/db/port": "1"})
-    path = export(tab, "/src/", "yaml", tmp_path)
+    path = export(tab, "/src/", "yaml", tmp_path).rename(tmp_path / "src (1).yaml")
     dialog = review(tab, "#/keys//dst/", "Import", path)
-    dialog.get_by_text("The prefix /src/ of the file's keys becomes /dst/.").wait_for()
+    dialog.get_by_text("Choose under From which folder of the file becomes /dst/.").wait_for()
+    source = dialog.get_by_role("combobox", name="From")
+    assert source.locator("option").all_inner_texts() == ["", "the root", "/", "/src/", "/src/db/"]
+    assert source.input_value() == ""
+    source.select_option("/src/")
+    press(dialog, "Review")
+    dialog.get_by_text("first key, /src/db/host, becomes /dst/db/host.").wait_for()
     finish(dialog, "Import 2 keys")
     assert below(client, "/dst/") == below(client, "/src/")
 
-    dialog = review(tab, "#/keys//other/", "Import", path)
+
+def test_an_import_writes_and_deletes_in_the_folder_that_is_typed(tab, client):
+    client.put_many({"/typed/db/host": "old", "/typed/kept": "", "/typed-b/extra": ""})
+    dialog = review(tab, "#/keys//typed/", "Import", export_of({"/typed/db/host": "new"}))
+    dialog.get_by_text("/typed/db/host, becomes /typed/db/host.").wait_for()
     press(dialog, "Back")
-    dialog.get_by_label("Prefix to replace").fill("/src/db/")
+    source = dialog.get_by_role("combobox", name="From")
+    assert source.input_value() == "/typed/"
+    dialog.get_by_role("textbox", name="To").fill("/typed-b")
+    assert source.input_value() == ""
+    source.select_option("/typed/db/")
+    dialog.get_by_label("Delete the keys").check()
     press(dialog, "Review")
-    finish(dialog, "Import 2 keys")
-    assert below(client, "/other/") == {b"host": b"h", b"port": b"1"}
+    finish(dialog, "Import 1 key and delete 1 key")
+    tab.page.get_by_role("heading", name="/typed-b/").wait_for()
+    assert below(client, "/typed") == {b"-b/host": b"new", b"/db/host": b"old", b"/kept": b""}
 
 
 def test_a_table_whose_last_page_is_emptied_shows_the_page_before(tab, client):

@@ -281,3 +281,24 @@ def test_a_search_of_a_large_folder_can_be_stopped_and_continued(
     page.get_by_role("link", name="needle").wait_for()
     page.get_by_role("button", name="Stop").wait_for(state="hidden")
     page.get_by_label(box).fill("")
+
+
+def test_a_folder_opens_again_after_all_keys_were_shown(tab, client):
+    client.put_many({"env/a": "1", "other": "2"})
+    page = tab.open("#/keys")
+    row = page.get_by_role("treeitem", name="env/").locator(".row").first
+    for _ in range(2):
+        row.click()
+        page.get_by_role("heading", name="env/").wait_for()
+        page.get_by_role("link", name="All keys").click()
+        page.get_by_role("heading", name="All keys").wait_for()
+        page.locator(".tree [aria-selected=true]").wait_for(state="detached")
+
+
+def test_the_chosen_view_stays_when_the_value_changes(tab, client):
+    client.put("/viewed", "[1]")
+    page = tab.open("#/key//viewed")
+    page.get_by_role("tab", name="Hex").click()
+    page.get_by_text("5b 31 5d").wait_for()
+    client.put("/viewed", "[2]")
+    page.get_by_text("5b 32 5d").wait_for()

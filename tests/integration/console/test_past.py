@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.integration.console.browser import press
+
 if TYPE_CHECKING:
     from pykvd import Client
     from tests.integration.console.browser import Console
@@ -90,3 +92,30 @@ def test_comparing_revisions_lists_a_large_deleted_folder_1000_keys_at_a_time(
     page.get_by_role("button", name="Continue comparing").click()
     page.get_by_text("removed: /emptied/1498").wait_for()
     assert page.locator(".differences li").count() == 1499
+
+
+def test_a_deleted_key_gets_its_lease_back_from_its_history(tab: Console, client: Client) -> None:
+    lease = client.lease(600)
+    client.put("/leased", "x", lease=lease)
+    client.delete("/leased")
+    page = tab.open("#/key//leased?tab=history")
+    page.get_by_role("option").nth(1).click()
+    press(page, "Restore this value")
+    page.get_by_text("has the value of revision").wait_for()
+    assert client.get("/leased").lease == lease.id
+
+
+def test_a_chosen_change_does_not_follow_to_the_next_key(tab: Console, client: Client) -> None:
+    first = client.put("/chosen/a", "1").revision
+    other = client.put("/chosen/b", "2").revision
+    page = tab.open(f"#/key//chosen/a?tab=history&at={first}")
+    page.get_by_role("heading", name=f"Revision {first}").wait_for()
+    page.get_by_role("treeitem", name="b", exact=True).click()
+    page.get_by_role("heading", name=f"Revision {other}").wait_for()
+
+
+def test_a_comparison_without_a_start_shows_the_keys(tab: Console, client: Client) -> None:
+    client.put("/startless/a", "listed")
+    page = tab.open("#/keys//startless/?tab=changes")
+    page.get_by_role("cell", name="listed").wait_for()
+    assert page.locator(".tabs [aria-current]").inner_text() == "Keys"

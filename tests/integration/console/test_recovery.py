@@ -457,6 +457,19 @@ def test_watch_shows_all_changes_after_a_restore_or_marks_the_gap(browser, own_s
             assert shown[:20] == [str(each) for each in reversed(revisions)]
 
 
+def test_a_watch_that_begins_while_the_server_is_down_marks_what_it_has_missed(browser, own_server):
+    with console(browser, own_server.url) as tab:
+        page = tab.open("#/watch//other/")
+        page.get_by_text("Waiting for changes").wait_for()
+        assert page.locator("tr.gap").count() == 0
+        own_server.stop()
+        tab.open(WATCH).locator("#lost", has_text="not responding").wait_for()
+        with out_of_sight(own_server) as client:
+            missed = client.put("/app/missed", "").revision
+        own_server.start()
+        page.locator("tr.gap", has_text=f"up to revision {missed} are not shown").wait_for()
+
+
 def test_a_keys_history_shows_a_restore_and_the_deleted_keys_lack_its_marker(browser, own_server):
     with Client(own_server.endpoint) as client:
         client.put_many({"key": "saved", "gone": ""})
@@ -498,6 +511,10 @@ def test_a_lost_revision_is_called_lost_and_long_revisions_fit_a_phone(browser, 
             page = tab.open(f"#/{address}")
             page.locator(".pane").get_by_text(shown).first.wait_for(state="attached")
             assert page.evaluate(CUT_OFF) == [], address
+        page.set_viewport_size({"width": 1280, "height": 800})
+        row = tab.open("#/key//app/gone?tab=history").get_by_role("option").first
+        row.locator("time").evaluate("(time) => (time.textContent = '59 minutes ago')")
+        assert row.bounding_box()["height"] < 2 * row.locator("time").bounding_box()["height"]
 
 
 # The tabs of `tabs` stay open until the module ends, and would slow down any test behind these.

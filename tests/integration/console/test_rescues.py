@@ -1,6 +1,5 @@
 """The console can restore a deleted folder, undo its own actions, and free a full cluster."""
 
-import json
 from contextlib import suppress
 
 import pytest
@@ -10,7 +9,7 @@ from pykvd.client.errors import NoSpace
 from tests.harness import wait_until
 from tests.integration.cluster.cluster import clustered
 from tests.integration.console.browser import console, press
-from tests.integration.console.editing import below, file, finish, review
+from tests.integration.console.editing import below, export_of, finish, review
 from tests.integration.pykvctl.runner import run_cli
 
 
@@ -75,9 +74,7 @@ def test_the_newest_deletion_is_offered_even_if_it_has_one_key(tab, client):
 
 
 def review_pruning(tab, prefix, content):
-    dialog = review(
-        tab, f"#/keys/{prefix}", "Import", [file("a.json", json.dumps(content).encode())]
-    )
+    dialog = review(tab, f"#/keys/{prefix}", "Import", export_of(content))
     press(dialog, "Back")
     dialog.get_by_label("Delete the keys").check()
     press(dialog, "Review")
@@ -108,7 +105,10 @@ def test_undo_takes_back_an_import_of_many_transactions_and_names_what_it_leaves
     press(tab.page, "Undo")
     dialog.get_by_text("changed since").wait_for()
     assert sorted(dialog.locator("pre").inner_text().split()) == ["/undone/000", "/undone/001"]
-    finish(dialog, "Restore 298 keys and delete 1 key")
+    press(dialog, "Restore 298 keys and delete 1 key")
+    dialog.get_by_text("Not taken back: 2 keys.").wait_for()
+    assert ": done" not in dialog.inner_text()
+    finish(dialog, "Close")
     assert below(client, "/undone/") == before | {b"000": b"theirs", b"001": b"theirs"}
 
 
@@ -118,7 +118,9 @@ def test_undo_of_a_rename_keeps_the_new_name_if_the_old_one_is_taken(tab, client
     finish(dialog, "Rename 2 keys")
     client.put("/from/b", "theirs")
     press(tab.page, "Undo")
-    finish(dialog, "Restore 1 key and delete 1 key")
+    press(dialog, "Restore 1 key and delete 1 key")
+    dialog.get_by_text("Not taken back: 1 key.").wait_for()
+    finish(dialog, "Close")
     assert below(client, "/from/") == {b"a": b"1", b"b": b"theirs"}
     assert below(client, "/to/") == {b"b": b"2"}
 

@@ -3,16 +3,19 @@
 // A dialog shows one step at a time: `{content, action, kind, read, write, back, notice, ready, retry}`.
 // The button `action` runs `read`, or `write` if it changes the store; a step without `content` runs at once.
 // Both get `{signal, say}`: the signal is aborted when the dialog closes, and `say` shows progress. They
-// return the next step, or the outcome `{done, value, offer}`: a message, the dialog's result and a button.
+// return the next step, or the outcome `{done, value}`: a message and the dialog's result. Either may have an
+// `offer`, a button that takes the write back, which stays on the page until the next change is made.
 // An error leaves the step as it is. `notice` tells of a conflict, `back` is the step before, `ready()`
 // enables the button, and `retry` is a field to return to after an error.
 
-import { announce, isUncertain } from "./api.js";
-import { button, failure, h, replace, tell } from "./dom.js";
+import { announce, isUncertain, session } from "./api.js";
+import { button, failure, h, offer, replace, tell } from "./dom.js";
+import { count } from "./format.js";
 
 /** After a refused write the buttons pause this long, so that a repeated press cannot answer what is unread. */
 const SETTLE_MS = 600;
 const UNCERTAIN = " The change may have been made nevertheless; it is safe to try again.";
+const REPEATED = " The earlier attempt, whose reply was lost, may have made the change.";
 const DISCARD = ["Discard your changes?", "They are not saved.", "Keep editing", "Discard"];
 const LEAVE = ["Stop waiting?", "Your changes may still be saved, if the request has been sent. Otherwise they are lost.", "Keep waiting", "Stop waiting"];
 
@@ -57,6 +60,8 @@ function faultOf(input) {
 export function act(title, first, { unsaved = () => false, ...options } = {}) {
   let step = first;
   let isBusy = false;
+  /** Whether the reply to a write was lost. A repeated write may then be refused because of the first. */
+  let isInDoubt = false;
   const isWriting = () => isBusy && Boolean(step.write);
 
   async function mayClose(until) {
@@ -116,6 +121,7 @@ export function act(title, first, { unsaved = () => false, ...options } = {}) {
     async function run() {
       if (isBusy) return;
       const { read, write } = step;
+      const { user } = session;
       const say = (text) => (state.textContent = text);
       isBusy = true;
       say("Waiting for the server …");
@@ -128,16 +134,22 @@ export function act(title, first, { unsaved = () => false, ...options } = {}) {
         next = await (write ?? read)({ signal, say });
         message = next.notice;
       } catch (error) {
-        message = error === signal.reason ? "Stopped; nothing was written." : error.message + (write && isUncertain(error) ? UNCERTAIN : "");
+        message = error === signal.reason ? "Stopped; nothing was written." : error.message;
+        if (write && isUncertain(error)) [message, isInDoubt] = [message + UNCERTAIN, true];
+        else if (isInDoubt) message += REPEATED;
       }
       if (write) announce("written");
-      if ("done" in next) {
-        close(next.value ?? true);
-        if (next.done) tell(next.done, next.offer);
-      } else if (!signal.aborted) {
+      if ("done" in next) close(next.value ?? true);
+      else if (!signal.aborted) {
         show(next, message);
         if (write && message) settle();
-      } else if (write) tell(message || "Done.");
+      }
+      // An outcome that arrives after a logout is not for the next user.
+      if (user && user !== session.user) return;
+      if (write && !message && !next.action) offer();
+      if (write && next.offer) offer(next.done ?? `${title}: ${message}`, next.offer);
+      else if (next.done) tell(next.done);
+      else if (write && signal.aborted) tell(message || "Done.");
     }
 
     show(first);
@@ -145,6 +157,12 @@ export function act(title, first, { unsaved = () => false, ...options } = {}) {
   }
 
   return dialog(title, body, { ...options, mayClose });
+}
+
+/** How far a write of `total`, such as "200 keys", has come. What is `inDoubt` was sent, but no reply has arrived. */
+export function stoppedAfter(done, inDoubt, total) {
+  if (!done && !inDoubt) return "Nothing was written.";
+  return `Stopped after ${count(done)} of ${total}${inDoubt ? `; ${count(inDoubt)} more may be written` : ""}.`;
 }
 
 export const paragraphs = (...texts) => texts.filter(Boolean).map((text) => h("p", {}, text));

@@ -4,7 +4,7 @@ import * as access from "./access.js";
 import { ApiError, contact, serverTime, session } from "./api.js";
 import { visible } from "./bytes.js";
 import * as cluster from "./cluster.js";
-import { button, h, replace, tell } from "./dom.js";
+import { button, h, offer, replace, tell } from "./dom.js";
 import { signals } from "./freshness.js";
 import * as keys from "./keys.js";
 import * as leases from "./leases.js";
@@ -97,6 +97,7 @@ document.addEventListener("asking", () => {
 document.addEventListener("forget", () => {
   stripAddress();
   tell("");
+  offer();
   for (const each of document.querySelectorAll("dialog")) each.close();
 });
 

@@ -1,26 +1,28 @@
 // Changes of many keys: they are shown first, and written in transactions that do nothing if a key
 // is no longer as it was shown.
 //
-// A plan is `{steps, revision, ranges, notes, notice, left, check}`. A step is `{key, old, value, lease, from}`: `old` is
+// A plan is `{steps, revision, ranges, notes, details, check}`. A step is `{key, old, value, lease, from}`: `old` is
 // the pair that `key` has now, if any; `value` is null for a deletion; `from` is the pair that is
 // deleted in the same transaction, for a rename. A deletion `follows` if no other key lies between it and
 // the deletion before it. No key in `ranges` may be newer than `revision`.
-// `left` shows what the plan leaves out. `check()` runs after the last step, and resolves to a text about what is left undone, if anything is.
+// `details` are shown below the steps. `check()` runs after the last step, and resolves to a text about what is left undone, if anything is.
 
-import { act, paragraphs } from "./act.js";
+import { act, paragraphs, stoppedAfter } from "./act.js";
 import { between, call, isSamePair, isTooLarge, isUncertain, pair } from "./api.js";
-import { after, equal, show, toBase64 } from "./bytes.js";
+import { after, show, toBase64 } from "./bytes.js";
 import { button, h, note, replace } from "./dom.js";
 import { ChangedError, deleting, putting, unchanged } from "./edit.js";
 import { count, counted, size } from "./format.js";
-import { names, pager } from "./list.js";
-import { readKeys } from "./scan.js";
+import { Journal } from "./journal.js";
+import { pager } from "./list.js";
 import { pairDiff } from "./value.js";
 
 const LISTED = 100;
 /** What fits into a transaction with the server's default limits. */
 const OPERATIONS = 126;
 const BYTES = 1024 * 1024;
+/** A review asks the server whether it takes a value above this size. */
+const LARGE = 64 * 1024;
 
 const kindOf = ({ old, value }) => (value === null ? "removed" : old ? "changed" : "added");
 
@@ -56,6 +58,7 @@ function batch(steps, at, most) {
 /**
  * Send the steps in transactions, and yield how many are done. Unless `writes`, the transactions read the
  * values that would be destroyed instead: a restored store may have other ones at the same revisions.
+ * If the reply to a write is lost, the error's `inDoubt` counts the steps of that transaction.
  */
 export async function* send({ steps: all, revision, ranges = [] }, writes) {
   const steps = writes ? joined(all) : all;
@@ -66,10 +69,12 @@ export async function* send({ steps: all, revision, ranges = [] }, writes) {
     // After the first transaction our own writes may lie in the ranges.
     const compare = [...some.flatMap(guards), ...(at ? [] : ranges.map(untouched))];
     const expected = writes ? [] : some.flatMap(destroyed);
+    const keys = some.reduce((sum, step) => sum + (step.keys ?? 1), 0);
     let reply;
     try {
       reply = await call("kv/txn", { compare, success: writes ? some.flatMap(operations) : expected.map(reading) });
     } catch (error) {
+      if (writes && isUncertain(error)) error.inDoubt = keys;
       if (!isTooLarge(error) || some.length === 1) throw error;
       most = some.length >> 1;
       continue;
@@ -77,9 +82,22 @@ export async function* send({ steps: all, revision, ranges = [] }, writes) {
     const isAsShown = (shown, index) => isSamePair(shown, pair(reply.responses[index].response_range.kvs[0]));
     if (!reply.succeeded || !expected.every(isAsShown)) throw new ChangedError("Another client has changed some of these keys.");
     at += some.length;
-    for (const { keys = 1 } of some) done += keys;
+    done += keys;
     yield done;
   }
+}
+
+/**
+ * Throw if the largest value of the steps does not fit into a request. Servers do not tell their limit, so this
+ * sends a write of that size whose condition never holds. The value is only compared: a Put could raise NOSPACE.
+ */
+async function checkSize(steps, signal) {
+  const { key, value } = steps.reduce((largest, step) => (step.value?.length > (largest.value?.length ?? 0) ? step : largest));
+  if (!value || value.length <= LARGE) return;
+  const compare = [unchanged(key, -1), { key: toBase64(key), target: "VALUE", value: toBase64(value) }];
+  await call("kv/txn", { compare, success: [deleting(key)] }, { signal }).catch((error) => {
+    if (isTooLarge(error)) throw new Error(`${show(key)} would have ${size(value.length)}. ${error.message}`);
+  });
 }
 
 function entry(step) {
@@ -122,60 +140,52 @@ function label(action, steps) {
   return [written && `${action} ${counted(written, "key")}`, removed.length && `${written ? "delete" : "Delete"} ${counted(removed.length, "key")}`].filter(Boolean).join(" and ");
 }
 
-/** The plan that takes written steps back. It leaves out, and names, the keys that have changed since. */
-async function undoing(written, signal) {
-  const nows = await readKeys(written.flatMap(({ key, from }) => [{ key }, { key: from?.key ?? key }]), { signal });
-  const [steps, left] = [[], []];
-  for (const [at, { key, old, value, from }] of written.entries()) {
-    const [now, source] = nows.slice(2 * at, 2 * at + 2);
-    const isAsWritten = (now && value ? equal(now.value, value) : !now && !value) && !(from && source);
-    if (!isAsWritten) left.push(key);
-    else steps.push(...(from ? [{ key: from.key, value, lease: now.lease }] : []), { key, old: now, value: old?.value ?? null, lease: old?.lease });
-  }
-  return { steps, left: names("Left out, because they have changed since:", left) };
-}
-
 /**
  * A dialog that asks for `fields`, if any, shows the plan that `prepare(signal)` makes of them, and writes it.
- * Resolves to whether the plan was written in full.
+ * With fields, it offers to undo whatever it may have written. Resolves to whether the plan was written in full.
  */
 export function change(title, fields, action, prepare) {
   const form = { content: fields, action: "Review", read: review };
   const back = fields && form;
-  /** The steps that were written, also by attempts that have stopped. */
-  let written = [];
+  const journal = new Journal();
+  const undo = fields && button("Undo …", () => change(`Undo: ${title}`, null, "Restore", (signal) => journal.undoing(signal)));
 
   async function review({ signal }) {
+    // The sooner a doubt is resolved, the fewer keys can other clients have changed.
+    await journal.resolveDoubts(signal);
     const plan = await prepare(signal);
-    const { steps, notes = [], left, notice } = plan;
-    if (!steps.length) return { content: [paragraphs(["Nothing would change.", ...notes.filter(Boolean)].join(" ")), left], back, notice };
+    const { steps, notes = [], details } = plan;
+    if (!steps.length) return { content: [paragraphs(["Nothing would change.", ...notes.filter(Boolean)].join(" ")), details], back };
+    await checkSize(steps, signal);
     const kind = steps.some((step) => step.old) ? "danger" : "primary";
-    return { content: [summary(plan), left], back, notice, action: label(action, steps), kind, write: (context) => write(plan, context) };
+    return { content: [summary(plan), details], back, action: label(action, steps), kind, write: (context) => write(plan, context) };
   }
 
   async function write(plan, { signal, say }) {
-    const total = counted(plan.steps.length, "key");
+    const { steps } = plan;
+    const total = counted(steps.length, "key");
     let done = 0;
     const advance = (verb, keys) => {
       say(`${verb} ${count(keys)} of ${total}`);
-      if (done < plan.steps.length) signal.throwIfAborted();
+      if (done < steps.length) signal.throwIfAborted();
     };
     try {
       // Check all keys first, so that a plan that is out of date writes nothing.
       for await (const checked of send(plan, false)) advance("Checked", checked);
       for await (done of send(plan, true)) advance("Wrote", done);
     } catch (error) {
-      const progress = done ? `Stopped after ${count(done)} of ${total}.` : "Nothing was written.";
-      if (isUncertain(error)) return { ...form, notice: `${error.message} ${count(done)} of ${total} are confirmed; more may be written. Review shows what is left.` };
-      if (!(error instanceof ChangedError)) return { ...form, notice: signal.aborted ? progress : `${progress} ${error.message}` };
-      return { ...(await review({ signal }).catch(() => form)), notice: `${error.message} ${progress} Review the changes again.` };
-    } finally {
-      written = written.concat(plan.steps.slice(0, done));
+      const { inDoubt = 0 } = error;
+      journal.add(steps.slice(0, done), true);
+      journal.add(steps.slice(done, done + inDoubt), false);
+      const progress = stoppedAfter(done, inDoubt, total);
+      const next = error instanceof ChangedError ? await review({ signal }).catch(() => form) : form;
+      const notice = signal.aborted ? progress : `${error.message} ${progress} ${next === form ? "Review shows what is left." : "Review the changes again."}`;
+      return { ...next, notice, offer: done + inDoubt > 0 && undo };
     }
-    const outcome = `${label(action, plan.steps)}: done.`;
-    const left = await plan.check?.();
-    const undo = () => change(`Undo: ${title}`, null, "Restore", (signal) => undoing(written, signal));
-    return left ? { content: paragraphs(outcome), notice: left } : { done: outcome, offer: fields && button("Undo …", undo) };
+    journal.add(steps, true);
+    const left = await plan.check?.().catch((error) => `What is left could not be read. ${error.message}`);
+    const outcome = `${label(action, steps)}: ${left ? "written, but something is left" : "done"}.`;
+    return left ? { content: [paragraphs(outcome), plan.details], notice: left, offer: undo } : { done: outcome, offer: undo };
   }
 
   return act(title, form, { wide: true });

@@ -1,6 +1,6 @@
 // The deleted keys of a folder, by deletion, and restoring them.
 
-import { act, field, paragraphs } from "./act.js";
+import { act, field, paragraphs, stoppedAfter } from "./act.js";
 import { below, call, isLacking, streamWatch } from "./api.js";
 import { equal, fromBase64, show } from "./bytes.js";
 import { send } from "./changes.js";
@@ -26,6 +26,7 @@ async function restore(deleted, areTicked, changed, { signal, say }) {
   for (let at = 0; at < deleted.length; ) {
     say(`Restored ${count(restored)} of ${counted(deleted.length, "key")} …`);
     const part = deleted.slice(at, at + TOGETHER).map(({ key, revision }) => ({ key: fromBase64(key), revision: revision - 1 }));
+    let sent = 0;
     try {
       const olds = await readKeys(part, { signal });
       const nows = await readKeys(part.map(({ key }) => ({ key })), { signal });
@@ -39,7 +40,7 @@ async function restore(deleted, areTicked, changed, { signal, say }) {
       };
       const { back = [], taken = [], missing = [], ended = [] } = Object.groupBy(olds, fateOf);
       const steps = missing.map(({ key, value, lease }) => ({ key, value, lease: leases.get(lease) ? lease : "0" }));
-      for await (const _ of send({ steps }, true)) signal.throwIfAborted();
+      for await (sent of send({ steps }, true)) signal.throwIfAborted();
       existing.push(...taken.map(({ key }) => key));
       leased.push(...ended.map(({ key }) => key));
       restored += back.length + missing.length;
@@ -47,7 +48,8 @@ async function restore(deleted, areTicked, changed, { signal, say }) {
     } catch (error) {
       // A key was created meanwhile; reading this part again finds it.
       if (error instanceof ChangedError) continue;
-      throw new Error(`${signal.aborted ? "Stopped." : error.message} At least ${count(restored)} of ${counted(deleted.length, "key")} are restored; the list has the rest.`);
+      const progress = stoppedAfter(restored + sent, error.inDoubt, counted(deleted.length, "key"));
+      throw new Error(signal.aborted ? progress : `${error.message} ${progress} The list has the rest.`);
     }
   }
   const done = `${counted(restored, "key")} restored.`;

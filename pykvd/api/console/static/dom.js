@@ -112,16 +112,22 @@ setInterval(() => {
   }
 }, 5000);
 
-const announcer = h("div", { class: "toast", role: "status", "aria-live": "polite" });
+const announcer = h("div", { class: "toast", role: "status" });
+const offered = h("div", { class: "toast offer", role: "status" });
+document.body.append(h("aside", { class: "toasts", "aria-label": "Messages" }, announcer, offered));
 let hiding = 0;
 
-/** Show a short notice, perhaps with a button; screen readers announce it too. An empty text removes it. */
-export function tell(text, offer) {
-  if (!announcer.isConnected) document.body.append(announcer);
-  replace(announcer, h("span", {}, text), offer);
-  announcer.classList.toggle("shown", Boolean(text));
+/** Show a notice for a few seconds; screen readers announce it too. An empty text removes it. */
+export function tell(text) {
+  replace(announcer, text);
   clearTimeout(hiding);
-  hiding = setTimeout(() => announcer.classList.remove("shown"), offer ? 12000 : 5000);
+  hiding = setTimeout(() => replace(announcer), 5000);
+}
+
+/** Show a notice with the button `action`, until it is dismissed or replaced. Without a text, remove it. */
+export function offer(text, action) {
+  if (text) tell("");
+  replace(offered, text && [h("span", {}, text), action, button("Dismiss", () => offer(), { symbol: "close", quiet: true })]);
 }
 
 /** Show an error. */

@@ -18,6 +18,9 @@ import { exportFrom, importInto, relocate, upload } from "./transfer.js";
 export function showFolder(pane, heading, route, go, signal) {
   const { path: prefix, query, revision } = route;
   const separator = fromText(query.sep || "/");
+  const from = Number(query.from);
+  // A comparison needs the revision from which it starts.
+  const current = query.tab === "deleted" || (query.tab === "changes" && from > 0) ? query.tab : "";
   const tabs = h("nav", { class: "tabs", "aria-label": "What to show" });
   const tools = actions();
   const body = h("div", {}, waiting());
@@ -25,20 +28,18 @@ export function showFolder(pane, heading, route, go, signal) {
   replace(pane, heading, h("h1", { class: "key" }, show(prefix) || "All keys"), tabs, tools, body);
 
   const compare = async () => {
-    const from = await askMoment("Show what has changed since");
-    if (!from) return;
-    const [first, last] = [from, revision || Infinity].toSorted((a, b) => a - b);
+    const moment = await askMoment("Show what has changed since");
+    if (!moment) return;
+    const [first, last] = [moment, revision || Infinity].toSorted((a, b) => a - b);
     go(at({ tab: "changes", from: first, rev: last === Infinity ? "" : last }));
   };
   const create = async () => {
     const key = await edit({ prefix });
     if (key) go(addressOf(key, false, query));
   };
-  const move = async (renames) => {
-    const target = await relocate(prefix, { separator, renames });
-    if (target) go(addressOf(target, true, query));
-  };
-  const tab = (text, name, action, more) => button(text, action, { "aria-current": (query.tab ?? "") === name && "true", ...more });
+  const open = (target) => target && go(addressOf(target, true, query));
+  const move = (renames) => relocate(prefix, { separator, renames }).then(open);
+  const tab = (text, name, action, more) => button(text, action, { "aria-current": current === name && "true", ...more });
 
   async function read() {
     const [allowed, plain] = await Promise.all([permissions(), isPlain()]);
@@ -55,8 +56,8 @@ export function showFolder(pane, heading, route, go, signal) {
         : [tab("Changes since …", "changes", compare), tab("Deleted keys", "deleted", () => go(at({ tab: "deleted" })), only(!plain, "etcd does not list deleted keys; pykvd does"))],
     );
     replace(body);
-    if (query.tab === "deleted") keepShowing(signal, (attempt) => showDeleted(body, prefix, { signal: attempt, query }), { afterWrites: true });
-    else if (query.tab === "changes") keepShowing(signal, (attempt) => showComparison(body, prefix, { from: Number(query.from), to: revision, signal: attempt, query }));
+    if (current === "deleted") keepShowing(signal, (attempt) => showDeleted(body, prefix, { signal: attempt, query }), { afterWrites: true });
+    else if (current === "changes") keepShowing(signal, (attempt) => showComparison(body, prefix, { from, to: revision, signal: attempt, query }));
     else list(allowed);
   }
 
@@ -71,7 +72,7 @@ export function showFolder(pane, heading, route, go, signal) {
       tools,
       writes && button("New key", create, { symbol: "plus", kind: "primary" }),
       writes && button("Upload …", () => upload(prefix, { folder: true }), { symbol: "upload" }),
-      writes && button("Import …", () => importInto(prefix, separator), { symbol: "upload" }),
+      writes && button("Import …", () => importInto(prefix, separator).then(open), { symbol: "upload" }),
       save,
       named && !revision && (allowed.root || allowed.write.length > 0) && copy,
       named && writes && rename,

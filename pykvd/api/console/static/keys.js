@@ -133,11 +133,11 @@ export function mount(root, mounted, route, go) {
 
   function update(next) {
     const before = given;
-    // Links to other keys carry the query, but neither a search nor a page of the table.
-    const { find, start = "", value: text = "", ...query } = next.query;
-    route = { ...next, query, listing: { start, text } };
+    // Links to other keys carry the query, but not what belongs to this one: a search, a page, a change or a view.
+    const { find, start = "", value: text = "", at, as, ...query } = next.query;
+    route = { ...next, query, listing: { start, text }, at: Number(at), as };
     if (find !== undefined) box.value = searched = find;
-    route.revision = Number(route.query.rev ?? 0);
+    route.revision = Number(route.query.rev) || 0;
     separator.value = route.query.sep ?? "/";
     warn();
     given = `${separator.value} ${route.revision}`;
@@ -146,7 +146,7 @@ export function mount(root, mounted, route, go) {
     page.classList.toggle("chosen", route.chosen && (!route.folder || Boolean(route.query.tab)));
     if (!tree || given !== before) planted = plant();
     // The pane reads at the same time; neither waits for the other.
-    if (route.chosen) planted.then((made) => made === tree && made.reveal(route.path, route.folder));
+    planted.then((made) => made === tree && made.reveal(route.path, route.folder));
     const heading = route.path.length > 0 && [backTo(EMPTY, route.query), path(route)];
     if (route.folder) showFolder(pane, heading, route, go, signal);
     else showKey(pane, route, go, signal);
@@ -179,12 +179,12 @@ function showKey(pane, route, go, signal) {
   const { query } = route;
   const folder = foldersOf(key, fromText(query.sep ?? "/")).at(-1) ?? EMPTY;
   const past = query.tab === "history";
-  const tab = (name, to, chosen) => h("a", { href: addressOf(key, false, { ...query, tab: to, at: "" }), "aria-current": chosen ? "true" : undefined }, name);
+  const tab = (name, to, chosen) => h("a", { href: addressOf(key, false, { ...query, tab: to }), "aria-current": chosen ? "true" : undefined }, name);
   const tabs = h("nav", { class: "tabs", "aria-label": "What to show" }, tab("Value", "", !past), tab("History", "history", past));
   replace(pane, backTo(folder, query), path(route), head, tabs, body);
   if (past) {
     replace(body).removeAttribute("aria-busy");
-    let chosen = Number(query.at);
+    let chosen = route.at;
     const choose = (revision) => {
       chosen = revision;
       go(addressOf(key, false, { ...query, at: revision }), { quiet: true });
@@ -258,7 +258,7 @@ function showKey(pane, route, go, signal) {
         writes && button("Rename …", () => move(true), { symbol: "edit" }),
         writes && button("Delete …", () => remove(pair), { symbol: "trash" }),
       ),
-      viewsOf(pair.value, route.query.as, (name) => go(addressOf(key, false, { ...route.query, as: name }), { quiet: true })),
+      viewsOf(pair.value, route.as, chooseView),
     );
     if (pair.lease !== "0") expire(pair.lease, left, drawing);
     const known = await times([pair.modified, pair.created]);
@@ -267,6 +267,12 @@ function showKey(pane, route, go, signal) {
       element.title = `Revision ${revision}`;
       replace(element, since(known.get(revision)));
     }
+  }
+
+  /** The view stays when the value changes, and when the page is loaded again. */
+  function chooseView(name) {
+    route.as = name;
+    go(addressOf(key, false, { ...query, as: name }), { quiet: true });
   }
 
   /** Show when the lease ends; it may be renewed. */

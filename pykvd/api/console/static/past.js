@@ -82,10 +82,10 @@ export function showHistory(root, key, { chosen, signal, choose }) {
     else replace(detail, note(chosen ? lostInRestore(found.restores, chosen) ?? `Revision ${chosen} is compacted, or did not change this key.` : "No history is retained for this key."));
   }
 
-  /** Write an old value again; the key keeps its present lease. The history is then read anew, from its top. */
-  function restoreValue({ value, modified }) {
+  /** Write an old value again. A key keeps its present lease, and a deleted key gets its old one. The history is then read anew, from its top. */
+  function restoreValue({ value, lease, modified }) {
     choose(undefined);
-    return restore(key, newest, { value, lease: newest?.lease ?? "0" }, `${show(key)} has the value of revision ${modified} again.`);
+    return restore(key, newest, { value, lease: newest?.lease ?? lease }, `${show(key)} has the value of revision ${modified} again.`);
   }
 
   const item = (change, at) =>

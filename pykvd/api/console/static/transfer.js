@@ -107,10 +107,18 @@ export function upload(path, { folder }) {
   return change(`Upload to ${show(path) || "the root"}`, content, "Upload", prepare);
 }
 
-/** The folder from which the `pairs` of a file were probably exported: the one that it is named after, or else the deepest. */
-function sourceOf(pairs, file, separator) {
-  const common = foldersOf(pairs[0].key, separator).filter((folder) => pairs.every(({ key }) => startsWith(key, folder)));
-  return common.findLast((folder) => file.name.replace(/\.\w+$/, "") === fileName(folder)) ?? common.at(-1);
+/** The folders that hold all `pairs`, from the root down. */
+function commonFolders(pairs, separator) {
+  return [EMPTY, separator, ...foldersOf(pairs[0].key, separator)].filter((folder) => pairs.every(({ key }) => startsWith(key, folder)));
+}
+
+/** The keys of an export, as `{line, key, value}`; at least one. */
+async function readImport(file) {
+  if (file.size > BYTES_MAX) throw tooMuch();
+  const pairs = await readExport(file);
+  if (!pairs.length) throw new Error(`${file.name} has no keys.`);
+  if (pairs.length > KEYS_MAX) throw tooMuch();
+  return pairs;
 }
 
 /** Steps that delete the `pairs` without a lease that are not `wanted`. */
@@ -120,37 +128,74 @@ function pruning(pairs, wanted) {
   return all.flatMap((old, at) => (old.lease === "0" ? { key: old.key, old, value: null, follows: all[at - 1]?.lease === "0" } : []));
 }
 
-/** Write the keys of an export below `prefix`. */
-export function importInto(prefix, separator) {
-  const source = h("input");
-  const input = h("input", { type: "file", required: true, onchange: () => (source.value = "") });
-  const { label } = consent(prefix, separator);
+/** Write the keys of an export, with their prefix From replaced by To, which is `prefix` at first. Resolves to To if that was done. */
+export async function importInto(prefix, separator) {
+  const input = h("input", { type: "file", required: true, onchange: readFile });
+  const from = h("select", { onchange: choose });
+  const to = h("input", { value: show(prefix), placeholder: "the root", oninput: showChoices });
+  const prune = h("input", { type: "checkbox", onchange: showChoices });
   const wider = h("div");
-  const prune = h("input", { type: "checkbox", onchange: () => replace(wider, prune.checked && label) });
-  const prepare = async (signal) => {
+  /** The file's pairs, a promise that they are read, and the prefixes that From offers after its empty choice. */
+  let [pairs, reading, sources] = [[], null, []];
+  let isChosen = false;
+  const source = () => sources[from.selectedIndex - 1];
+
+  function target() {
+    const typed = fromShown(to.value);
+    // A folder stays one: else its new name would run into the names of its keys.
+    const runsOn = source() && !equal(source(), typed) && !startsWith(pairs[0].key.subarray(source().length), separator);
+    return runsOn && typed.length && !endsWith(typed, separator) ? concat(typed, separator) : typed;
+  }
+
+  function readFile() {
     const [file] = input.files;
-    if (file.size > BYTES_MAX) throw tooMuch();
-    const read = await readExport(file);
-    if (!read.length) throw new Error(`${file.name} has no keys.`);
-    if (read.length > KEYS_MAX) throw tooMuch();
-    if (!read.some(({ key }) => startsWith(key, prefix))) source.value ||= show(sourceOf(read, file, separator) ?? EMPTY);
-    const from = source.value ? fromShown(source.value) : prefix;
-    const outside = read.find(({ key }) => !startsWith(key, from));
-    if (outside) throw new Error(`${file.name}, line ${outside.line}: ${show(outside.key)} is not below ${show(from)}. Enter a prefix that all its keys have, or import it in All keys.`);
-    const wanted = read.map(({ key, value }) => ({ key: concat(prefix, key.subarray(from.length)), value }));
-    const plan = await writing(wanted, signal);
-    plan.notice = !equal(from, prefix) && `The prefix ${show(from)} of the file's keys becomes ${show(prefix) || "empty"}. Go back to replace another.`;
+    [pairs, sources, isChosen] = [[], [], false];
+    reading = file && readImport(file).then((read) => file === input.files[0] && (pairs = read));
+    // The review shows what is wrong with the file.
+    reading?.catch(() => {}).then(showChoices);
+  }
+
+  function choose() {
+    isChosen = Boolean(source());
+    showChoices();
+  }
+
+  /** Until the user chooses, From is To if all keys lie below To, and empty otherwise. */
+  function showChoices() {
+    if (!isChosen) {
+      const typed = fromShown(to.value);
+      const folders = pairs.length ? commonFolders(pairs, separator) : [];
+      const holdsAll = pairs.length > 0 && pairs.every(({ key }) => startsWith(key, typed));
+      sources = holdsAll && !folders.some((each) => equal(each, typed)) ? [...folders, typed] : folders;
+      replace(from, h("option"), sources.map((each) => h("option", { selected: equal(each, typed) }, show(each) || "the root")));
+    }
+    replace(wider, prune.checked && consent(target(), separator).label);
+  }
+
+  async function prepare(signal) {
+    await reading;
+    const folder = target();
+    if (!source()) {
+      const outside = pairs.find(({ key }) => !startsWith(key, folder));
+      const reason = outside ? `${input.files[0].name}, line ${outside.line}: ${show(outside.key)} is not below ${show(folder)}. ` : "";
+      throw new Error(`${reason}Choose under From which folder of the file becomes ${show(folder) || "the root"}.`);
+    }
+    const wanted = pairs.map(({ key, value }) => ({ key: concat(folder, key.subarray(source().length)), value }));
+    const [given, made] = [pairs[0].key, wanted[0].key].map((key) => h("code", {}, show(key)));
+    const plan = { ...(await writing(wanted, signal)), details: h("p", {}, "The file's first key, ", given, ", becomes ", made, ".") };
     if (!prune.checked) return plan;
-    const { pairs, revision } = await readAll(prefixRange(prefix), signal);
-    return { ...plan, steps: [...pruning(pairs, wanted), ...plan.steps], revision, ranges: [prefixRange(prefix)] };
-  };
+    const found = await readAll(prefixRange(folder), signal);
+    return { ...plan, steps: [...pruning(found.pairs, wanted), ...plan.steps], revision: found.revision, ranges: [prefixRange(folder)] };
+  }
+
   const fields = [
-    field("File from the console or from pykvctl export: JSON, YAML or JSON Lines", input),
-    keyField("Prefix to replace, if the file is from another folder", source),
-    h("label", {}, prune, ` Delete the keys ${prefix.length ? `below ${show(prefix)} ` : ""}that the file does not have, except those with a lease`),
+    field("File of the console or of pykvctl export: JSON, YAML or JSON Lines", input),
+    field("From ", from),
+    keyField("To", to),
+    h("label", {}, prune, " Delete the keys in that folder that the file does not have, except those with a lease"),
     wider,
   ];
-  return change(`Import into ${show(prefix) || "the root"}`, fields, "Import", prepare);
+  return (await change("Import", fields, "Import", prepare)) && target();
 }
 
 /** The last part of a key or prefix, as the name of a file. */

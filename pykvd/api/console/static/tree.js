@@ -438,10 +438,12 @@ export class Tree {
     this.live.renew();
   }
 
-  /** Open the folders that lead to a key or prefix and mark it; read from there if it is far down. */
+  /** Open the folders that lead to a key or prefix and mark it, and no other row; read from there if it is far down. */
   async reveal(path, folder) {
     const marked = this.element.querySelector('[aria-selected="true"]')?.row;
     if (marked && marked.folder === folder && equal(marked.path, path)) return;
+    marked?.element.setAttribute("aria-selected", "false");
+    if (!path.length) return;
     let level = this.root;
     const folders = foldersOf(path, this.separator);
     if (folder) folders.push(path);

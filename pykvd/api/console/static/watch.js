@@ -15,8 +15,8 @@ const ROWS = 300;
 /** The prefix of the key that a restore puts and deletes to raise the revision. */
 const RESTORE_MARKER = fromText("\0pykvd/restored/");
 
-/** A new log of the changes below `path`. `positions` has the revision from which each range continues, by its first key. */
-const newLog = (path) => ({ path, user: session.user, rows: h("tbody"), seen: 0, dropped: 0, gaps: new Set(), positions: new Map(), lastChange: null, replacements: 0 });
+/** A new log of the changes below `path`. `positions` has the revision from which each range continues, by its first key. `starts` counts the attempts to watch. */
+const newLog = (path) => ({ path, user: session.user, rows: h("tbody"), seen: 0, dropped: 0, gaps: new Set(), positions: new Map(), lastChange: null, replacements: 0, starts: 0 });
 
 /** The log outlives the page, so that going back to it continues it; but no other user gets it. */
 let log = null;
@@ -133,6 +133,8 @@ export function mount(root, mounted, route, go) {
   /** Follow the ranges until the stream ends. Calls `confirm` when the server has accepted them all. */
   function watch(ranges, confirm, signal) {
     const keysByWatch = new Map();
+    // A range without a position begins at the present, which after a failed start is later than the user asked for.
+    const isLate = log.starts > 1 && ranges.some(({ key }) => !log.positions.has(key));
     const receive = (message) => {
       const id = message.watch_id ?? "0";
       if (message.canceled) {
@@ -144,6 +146,7 @@ export function mount(root, mounted, route, go) {
         const { key } = ranges[keysByWatch.size];
         keysByWatch.set(id, key);
         if (!log.positions.has(key)) log.positions.set(key, Number(message.header.revision) + 1);
+        if (isLate && keysByWatch.size === 1) add({ gap: `The watch could start only now. Changes up to revision ${message.header.revision} are not shown.` });
       }
       for (const event of message.events ?? []) {
         log.lastChange = { type: event.type ?? "PUT", kv: pair(event.kv) };
@@ -167,6 +170,7 @@ export function mount(root, mounted, route, go) {
 
   /** Start or continue the watch; resolves when it runs. Its end is a break of the view. */
   async function read(signal) {
+    log.starts += 1;
     const ranges = await permitted(signal);
     if (!ranges.length) return;
     await checkHistory(ranges, signal);
