@@ -1,6 +1,7 @@
 """Helpers that fill in and confirm the console's dialogs in a browser test."""
 
 import json
+import re
 from contextlib import contextmanager
 
 from tests.integration.console.browser import press, reload
@@ -84,3 +85,21 @@ def losing_a_reply(page, path="kv/txn", *, skip=0, arrives=True):
     finally:
         page.unroute(f"**/{path}", lose)
     assert len(writes) > skip
+
+
+def repeat_after_a_lost_reply(dialog, action, path="kv/txn"):
+    """Press `action`, lose the reply, and press it again.
+
+    Returns the dialog's refusal of the second attempt and closes it, or None if that succeeds.
+    """
+    with losing_a_reply(dialog.page, path):
+        press(dialog, action)
+        doubt = dialog.get_by_role("alert").filter(has_text=re.compile("may have been|may be writ"))
+        first = doubt.element_handle()
+    press(dialog, action)
+    first.wait_for_element_state("hidden")
+    if not dialog.count():
+        return None
+    refusal = dialog.get_by_role("alert").inner_text()
+    finish(dialog, "Close")
+    return refusal

@@ -123,6 +123,9 @@ def test_maintenance_reports_only_what_it_has_done(tab, client):
     page = tab.open("#/cluster")
     dialog = page.get_by_role("dialog")
     press(page, "Compact")
+    # Nothing in this store is as old as 10 minutes.
+    assert dialog.get_by_label("Keep").input_value() == "0"
+    dialog.get_by_label("Keep").select_option("the last day")
     press(dialog, "Review")
     dialog.get_by_text("Nothing is older than a day").wait_for()
     assert focused(page) == "Cancel"

@@ -11,6 +11,7 @@ from pykvd import Client
 from tests.harness import PYKVD, running
 from tests.harness.server import newest_etcd
 from tests.integration.console.browser import CUT_OFF, console, press
+from tests.integration.console.editing import finish
 from tests.integration.console.local_console import local_console
 
 
@@ -112,6 +113,30 @@ def test_revoking_a_workers_lease_warns_that_its_jobs_may_run_twice(browser, ser
         assert page.evaluate(CUT_OFF) == []
         press(page.get_by_role("row").filter(has_text="mail"), "Revoke")
         assert "may run twice" in page.get_by_role("dialog").inner_text()
+
+
+def test_a_holder_whose_lease_is_on_another_page_can_be_broken(tab, client):
+    holder, *_ = leases = [client.lease(600, id=number) for number in range(160, 0, -1)]
+    for lease in leases:
+        client.put(f"crowded/{lease.id:x}", "", lease=lease)
+    page = opened(tab)
+    press(page.get_by_role("region", name="crowded/"), "Break")
+    dialog = page.get_by_role("dialog", name=f"Revoke the lease {holder.id:x}")
+    dialog.get_by_text("loses crowded").wait_for()
+    finish(dialog, "Revoke")
+    assert holder.id not in client.leases()
+
+
+def test_a_lease_is_found_by_its_id_as_pykvctl_prints_it(tab, client):
+    client.lease(600, id=0x0DC46EB698E9B48F)
+    client.lease(600)
+    page = opened(tab)
+    box = page.get_by_label("Find leases")
+    for text in ("0dc46eb698e9b48f", " 0DC46EB698E9B48F "):
+        box.fill("no such lease")
+        page.get_by_text("0 of 2 leases found").wait_for()
+        box.fill(text)
+        page.get_by_text("1 of 2 leases found").wait_for()
 
 
 @contextmanager

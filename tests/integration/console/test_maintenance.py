@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import subprocess
 import sys
@@ -94,8 +95,12 @@ def test_the_cluster_page_can_remove_add_and_promote_members(
         with console(browser, here.url) as tab:
             page = tab.open("#/cluster")
             card = page.locator(".card", has_text=peer)
-            add(page, peer)
+            page.get_by_text("The plots cover only n1").wait_for()
+            command = add(page, peer)
             card.get_by_text("not responding").wait_for()
+            assert sorted(re.split(r"[\s,]", card.locator("pre").inner_text())) == sorted(
+                re.split(r"[\s,]", command)
+            )
             card.get_by_role("button", name="Remove").click()
             page.get_by_role("dialog").get_by_role("button", name="Remove").click()
             card.wait_for(state="detached")

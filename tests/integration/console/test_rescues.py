@@ -1,5 +1,6 @@
 """The console can restore a deleted folder, undo its own actions, and free a full cluster."""
 
+import re
 from contextlib import suppress
 
 import pytest
@@ -150,6 +151,11 @@ def fill_up(cluster, client):
     wait_until(is_full, "all members to be full")
 
 
+def put_large_keys(client):
+    for number in range(100):
+        client.put(f"big/{number}", b"x" * 50_000)
+
+
 def compact_from_the_box(page):
     press(page.locator(".alarm", has_text="refuses writes"), "Compact")
     dialog = page.get_by_role("dialog")
@@ -168,6 +174,22 @@ def test_one_compaction_on_the_page_gives_every_member_of_a_full_cluster_room(br
             page.locator(".alarm").wait_for(state="detached")
             assert all(each.status().dbSize < QUOTA / 2 for each in cluster)
             client.put("big", b"x" * 50_000)
+
+
+def test_the_box_says_how_much_must_go_and_what_to_do_if_the_full_member_is_down(browser):
+    with clustered() as cluster:
+        here, full = cluster["n1"], cluster["n3"]
+        full.flags = [*full.flags, f"--quota-backend-bytes={QUOTA}"]
+        cluster.start()
+        with Client(full.endpoint) as client, pytest.raises(NoSpace):
+            put_large_keys(client)
+        with console(browser, here.url) as tab:
+            box = tab.open("#/cluster").locator(".alarm")
+            box.get_by_text(re.compile(r"n3 has .* below 1.68 MB: at least \d+ kB")).wait_for()
+            full.kill()
+            box.get_by_text("n3 is down").wait_for()
+            assert "Start it, or remove it" in box.inner_text()
+            assert "delete keys" not in box.inner_text()
 
 
 @pytest.mark.long

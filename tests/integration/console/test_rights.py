@@ -5,7 +5,7 @@ import pytest
 from pykvd import Client
 from tests.harness import PYKVD, running
 from tests.integration.console.browser import console, focused, log_in, press
-from tests.integration.console.editing import review_edit, save
+from tests.integration.console.editing import finish, review_edit, save
 
 
 @pytest.fixture(scope="module")
@@ -111,3 +111,41 @@ def test_a_limited_user_works_in_its_folder_and_gets_new_rights_at_once(browser,
         assert page.get_by_role("button", name="New key").count() == 0
         root.auth.grant_role("ann", "root")
         assert tab.open("#/cluster").get_by_role("button", name="Compact").is_enabled()
+
+
+def test_no_role_is_chosen_before_the_user_chooses_one(browser, server, root):
+    with console(browser, server.url) as tab:
+        page = tab.open("#/access")
+        log_in(page)
+        before = root.auth.user_roles("ann")
+        press(page.get_by_role("region", name="ann").first, "Grant a role")
+        dialog = page.get_by_role("dialog")
+        press(dialog, "Grant")
+        assert dialog.get_by_role("alert").inner_text().startswith("Role: ")
+        assert root.auth.user_roles("ann") == before
+
+
+def test_root_types_its_new_password_twice_and_stays_logged_in(browser, server, root):
+    with console(browser, server.url) as tab:
+        page = tab.open("#/access")
+        log_in(page)
+        dialog = page.get_by_role("dialog")
+        for password in ("other", "pw"):
+            press(page.get_by_role("region", name="root").first, "Password")
+            dialog.get_by_label("Password").fill(password)
+            dialog.get_by_label("The same again").fill("typo")
+            press(dialog, "Review")
+            dialog.get_by_text("The two passwords differ").wait_for()
+            dialog.get_by_label("The same again").fill(password)
+            press(dialog, "Review")
+            finish(dialog, "Change the password")
+            with Client(server.endpoint, user="root", password=password) as again:
+                assert again.get("/secret/plan").value == b"hidden"
+
+
+def test_a_user_is_not_told_that_there_are_no_quotas_if_it_may_see_none(browser, server, root):
+    root.quotas.set("/secret/", max_keys=100)
+    with console(browser, server.url) as tab:
+        page = tab.open("#/cluster")
+        log_in(page, "ann")
+        page.get_by_text("There are none that you may see.").wait_for()

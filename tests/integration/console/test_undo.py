@@ -42,6 +42,20 @@ def test_undo_covers_a_transaction_whose_reply_was_lost(tab, client):
     assert list(below(client, "/doubt/").values()) == [b"old"] * 200
 
 
+def test_undo_covers_a_transaction_that_the_browser_has_sent_twice(tab, client):
+    dialog = review_overwrites(tab, client, "/resent/")
+
+    def send_twice(route):
+        route.fetch()
+        route.continue_()
+
+    tab.page.route("**/kv/txn", send_twice)
+    finish(dialog, "Import 200 keys")
+    tab.page.unroute_all(behavior="wait")
+    undo(tab.page, "Restore 200 keys")
+    assert list(below(client, "/resent/").values()) == [b"old"] * 200
+
+
 def test_undo_leaves_the_equal_values_of_others_where_nothing_was_sent_or_arrived(tab, client):
     client.put_many(numbered("/others/", "old", range(300)))
     export = export_of(numbered("/others/", "new", range(300)))

@@ -1,6 +1,6 @@
 // Users and roles, and a check of what a user may do.
 
-import { act, confirm, field, keyField, PREFIX } from "./act.js";
+import { act, confirm, field, keyField, paragraphs, PREFIX } from "./act.js";
 import { between, call, isDenied, session, unless } from "./api.js";
 import { EMPTY, equal, fromShown, isEnd, prefixEnd, prefixRange, show, toBase64, visible } from "./bytes.js";
 import { actions, button, failure, h, note, replace, sheet } from "./dom.js";
@@ -25,15 +25,24 @@ function allowed({ read, write }) {
   return [...Map.groupBy([...read, ...write], idOf)].map(([id, [range]]) => [range, kinds(id).join(" and ")]);
 }
 
+const labelled = (fields) => Object.entries(fields).map(([label, input]) => field(label, input));
+
 /** A form in a dialog: `fields` are inputs by label; `send` and `done`, which gives the outcome's text, get their values. */
 function ask(title, fields, action, send, done) {
   const values = () => Object.values(fields).map((input) => input.value);
   const write = () => send(...values()).then(() => ({ done: done(...values()) }));
-  return act(title, { content: Object.entries(fields).map(([label, input]) => field(label, input)), action, write });
+  return act(title, { content: labelled(fields), action, write });
 }
 
 const text = (more = {}) => h("input", { required: true, ...more });
-const secret = () => text({ type: "password", autocomplete: "new-password" });
+
+/** The fields for a new password. It is typed twice, because a typo would lock its user out. */
+function passwords() {
+  const check = () => again.setCustomValidity(again.value === first.value ? "" : "The two passwords differ.");
+  const [first, again] = [1, 2].map(() => text({ type: "password", autocomplete: "new-password", oninput: check }));
+  return { Password: first, "The same again": again };
+}
+
 const options = (names) => names.map((name) => h("option", { value: name, "data-key": name }, visible(name)));
 const readRole = async (role, signal) => rangesOf((await call("auth/role/get", { role }, { signal })).perm);
 
@@ -62,6 +71,21 @@ function allow(name) {
   return act(`What may ${shown} do?`, { content, action: "Allow", write });
 }
 
+function changePassword(name) {
+  const shown = visible(name);
+  const fields = passwords();
+  const write = async () => {
+    const password = fields.Password.value;
+    await call("auth/user/changepw", { name, password });
+    // The change has ended the user's sessions. If this login fails, the next read asks for one.
+    if (name === session.user) await session.enter(name, password).catch(() => {});
+    return { done: `${shown} has a new password.` };
+  };
+  const effect = `The old password stops working at once, for every client that logs in as ${shown}. Only a user with the role root can set another.`;
+  const form = { content: labelled(fields), action: "Review", read: () => ({ content: paragraphs(effect), back: form, action: "Change the password", kind: "danger", write }) };
+  return act(`New password for ${shown}`, form);
+}
+
 /** A role or permission in a card; with `revoke` it has a button that asks first. */
 const held = (what, owner, content, revoke) =>
   h(
@@ -77,13 +101,12 @@ function userCard(name, own, roles, admin) {
   const shown = visible(name);
   const others = [...new Set([...roles, "root"])].filter((role) => !own.includes(role));
   const revoke = (role) => admin && { effect: `${shown} loses the rights of this role at once.`, send: () => call("auth/user/revoke", { name, role }) };
-  const grant = () => ask(`Grant ${shown} a role`, { Role: h("select", {}, options(others)) }, "Grant", (role) => call("auth/user/grant", { user: name, role }), (role) => `${shown} has the role ${visible(role)}.`);
-  const rekey = () => ask(`New password for ${shown}`, { Password: secret() }, "Change", (password) => call("auth/user/changepw", { name, password }), () => `${shown} has a new password.`);
+  const grant = () => ask(`Grant ${shown} a role`, { Role: h("select", { required: true }, h("option"), options(others)) }, "Grant", (role) => call("auth/user/grant", { user: name, role }), (role) => `${shown} has the role ${visible(role)}.`);
   const remove = () => confirm(`Delete the user ${shown}?`, ["Clients that are logged in as this user lose access."], "Delete", () => call("auth/user/delete", { name }), `${shown} is deleted.`);
   return card(
     shown,
     own.length ? h("ul", { class: "links" }, own.map((role) => held(visible(role), shown, visible(role), revoke(role)))) : note("no roles"),
-    admin && actions(others.length > 0 && button("Grant a role …", grant), button("Password …", rekey), button("Delete …", remove)),
+    admin && actions(others.length > 0 && button("Grant a role …", grant), button("Password …", () => changePassword(name)), button("Delete …", remove)),
   );
 }
 
@@ -120,7 +143,7 @@ function authState(enabled, users, admin) {
 }
 
 const added = (name) => `${visible(name)} is added.`;
-const addUser = () => ask("Add a user", { Name: text(), Password: secret() }, "Add", (name, password) => call("auth/user/add", { name, password }), added);
+const addUser = () => ask("Add a user", { Name: text(), ...passwords() }, "Add", (name, password) => call("auth/user/add", { name, password }), added);
 const addRole = () => ask("Add a role", { Name: text() }, "Add", (name) => call("auth/role/add", { name }), added);
 
 export function mount(root, signal) {

@@ -83,7 +83,7 @@ export function act(title, first, { unsaved = () => false, ...options } = {}) {
     const enable = () => go && (go.disabled = isBusy || step.ready?.() === false);
     const submit = (event) => {
       event.preventDefault();
-      const invalid = fields.querySelector("input:invalid");
+      const invalid = fields.querySelector(":is(input, select):invalid");
       if (!invalid) return run();
       replace(notice, failure({ message: faultOf(invalid) }));
       invalid.focus();

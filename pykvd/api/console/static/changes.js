@@ -13,7 +13,7 @@ import { after, show, toBase64 } from "./bytes.js";
 import { button, h, note, replace } from "./dom.js";
 import { ChangedError, deleting, putting, unchanged } from "./edit.js";
 import { count, counted, size } from "./format.js";
-import { Journal } from "./journal.js";
+import { areAsPlanned, Journal } from "./journal.js";
 import { pager } from "./list.js";
 import { pairDiff } from "./value.js";
 
@@ -80,7 +80,9 @@ export async function* send({ steps: all, revision, ranges = [] }, writes) {
       continue;
     }
     const isAsShown = (shown, index) => isSamePair(shown, pair(reply.responses[index].response_range.kvs[0]));
-    if (!reply.succeeded || !expected.every(isAsShown)) throw new ChangedError("Another client has changed some of these keys.");
+    // A browser may send a request again when its connection breaks. The second one then conflicts with the first.
+    const hasPassed = reply.succeeded ? expected.every(isAsShown) : writes && (await areAsPlanned(all.slice(done, done + keys)));
+    if (!hasPassed) throw new ChangedError("Another client has changed some of these keys.");
     at += some.length;
     done += keys;
     yield done;

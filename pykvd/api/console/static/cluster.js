@@ -21,12 +21,13 @@ export function mount(root, signal) {
   const table = h("div", { class: "cards" });
   const quotas = h("div");
   const plots = h("div", { class: "plots" });
+  const scope = note();
   const log = h("ul", { class: "links log" });
   const tools = actions();
   let drawn = 0;
   /** The members as they were seen last, and the ID of this page's member once that is removed. */
   let [seen, removed] = [null, null];
-  sheet(root, "Cluster", summary, alarms, h("h2", {}, "Members"), table, tools, h("h2", {}, "Quotas"), quotas, h("h2", {}, "The last hour"), plots, h("h2", {}, "Cluster events"), log);
+  sheet(root, "Cluster", summary, alarms, h("h2", {}, "Members"), table, tools, h("h2", {}, "Quotas"), quotas, h("h2", {}, "The last hour"), scope, plots, h("h2", {}, "Cluster events"), log);
 
   const view = new View({ signal, read, fail, everyMs: LOOK_MS, afterWrites: true });
   const readQuotas = once((admin) => drawQuotas(quotas, admin, signal));
@@ -51,7 +52,7 @@ export function mount(root, signal) {
   }
 
   function empty() {
-    for (const part of [summary, table, tools, quotas, plots, log]) replace(part);
+    for (const part of [summary, table, tools, quotas, scope, plots, log]) replace(part);
   }
 
   function fail(error) {
@@ -73,10 +74,11 @@ export function mount(root, signal) {
     const name = (id) => all.find(({ member }) => member.ID === id)?.member.name || hex(id);
     const furthest = Math.max(0, ...known.map((status) => Number(status.raftIndex)));
     refill(summary, `Cluster ID ${hex(found.header.cluster_id)} · ${leader ? `leader: ${name(leader)}` : "no leader, so nothing can be written"}`);
+    refill(scope, `The plots cover only ${name(here)}, the member that serves this page.`);
     refill(alarms, advice(found, admin));
     // A removed member may stop before the page has asked it again.
     const remove = async (member) => (await maintenance.remove(member, member.ID === here)) && member.ID === here && showRemoval(here, all);
-    refill(table, all.map((each) => card(each, { here, leader, furthest, admin, remove, whole: found.whole })));
+    refill(table, all.map((each) => card(each, { all, here, leader, furthest, admin, remove, whole: found.whole })));
     refill(
       tools,
       button("Add a member …", maintenance.add, { symbol: "plus", disabled: !admin }),
@@ -139,7 +141,7 @@ function featureLevel({ level, highest_level: highest, holds_level: holds }) {
   return `${level}${highest > level ? ` of ${highest}` : ""}${holds ? ", held" : ""}`;
 }
 
-function card({ member, status, version, build, error, ...more }, { here, leader, furthest, admin, remove, whole }) {
+function card({ member, status, version, build, error, ...more }, { all, here, leader, furthest, admin, remove, whole }) {
   const leads = member.ID === leader;
   const role = leads ? "leader" : member.isLearner ? "learner (non-voting)" : "follower";
   // Followers of a real etcd do not forward this request to the leader.
@@ -169,6 +171,7 @@ function card({ member, status, version, build, error, ...more }, { here, leader
         ]
       : note(isAwaited ? "Not started yet, so it is not responding." : whole ? error : "Only pykvd reports the state of the other members."),
     note((member.peerURLs ?? []).join(", ")),
+    isAwaited && maintenance.startCommand(member, all.map((each) => each.member)),
     actions(
       member.ID !== here && consoleOf(more),
       admin && member.isLearner && button("Promote …", () => maintenance.promote(member)),

@@ -19,6 +19,12 @@ const pairIn = (state, key) => state.get(toBase64(key)).pair;
 
 const isAsPlanned = (state, { key, value, from }) => has(pairIn(state, key), value) && !(from && pairIn(state, from.key));
 
+/** Whether all keys of `steps` are as those would leave them. */
+export async function areAsPlanned(steps, signal) {
+  const now = await present(steps, signal);
+  return steps.every((step) => isAsPlanned(now, step));
+}
+
 /** The steps that a dialog has sent, over all its attempts. Those whose reply was lost are *in doubt*. */
 export class Journal {
   /** `{steps, isConfirmed}`, the oldest first. An entry in doubt is one transaction. */
@@ -31,8 +37,7 @@ export class Journal {
   /** Confirm each transaction in doubt whose keys are all as it planned them. */
   async resolveDoubts(signal) {
     for (const entry of this.entries.filter(({ isConfirmed }) => !isConfirmed)) {
-      const now = await present(entry.steps, signal);
-      entry.isConfirmed = entry.steps.every((step) => isAsPlanned(now, step));
+      entry.isConfirmed = await areAsPlanned(entry.steps, signal);
     }
   }
 

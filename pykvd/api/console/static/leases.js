@@ -54,17 +54,19 @@ async function leasesOfKeys(prefix, signal) {
   return { keys, partial: ranges.length > 0 };
 }
 
-/** The leases whose ID or key has `text`, those of locks first, as `{matches, alive, limit, partial}`; `limit` says what may be missing. */
+/** The leases whose ID or key has `text`, those of locks first, as `{matches, alive, limit, partial}`. `alive` has all leases by ID; `limit` says what may be missing. */
 async function findLeases(text, signal) {
   // The server refuses the list if any lease has a key that the user may not read.
   const listed = await call("lease/leases", {}, { signal }).then((reply) => (reply.leases ?? []).map(({ ID }) => ID), unless(isDenied, null));
   const { keys = new Map(), partial } = !listed || listed.length > SHOWN || text ? await leasesOfKeys(EMPTY, signal) : {};
   if (text && partial) for (const [id, own] of (await leasesOfKeys(fromShown(text), signal)).keys) keys.set(id, own);
   const all = (listed ?? [...keys.keys()]).map((id) => ({ id, own: listed ? null : keys.get(id), competes: keys.get(id)?.some((key) => isContender(key, id)) ?? false }));
-  const matches = all.filter(({ id }) => !text || [hex(id), ...(keys.get(id) ?? []).map(show)].some((name) => name.includes(text)));
+  // pykvctl prints an ID with leading zeros.
+  const namesOf = (id) => [hex(id).padStart(16, "0"), ...(keys.get(id) ?? []).map(show)];
+  const matches = all.filter(({ id }) => !text || namesOf(id).some((name) => name.toLowerCase().includes(text.toLowerCase())));
   const scope = `${partial ? `about ${count(SCANNED)} of ` : ""}the keys`;
   const limit = listed ? (partial ? `Only ${scope} were searched; type the start of a key to find another.` : "") : `Only the leases of ${scope} that your roles let you read are shown.`;
-  return { matches: matches.sort((a, b) => b.competes - a.competes || Number(BigInt(a.id) - BigInt(b.id))), alive: new Set(all.map(({ id }) => id)), limit, partial };
+  return { matches: matches.sort((a, b) => b.competes - a.competes || Number(BigInt(a.id) - BigInt(b.id))), alive: new Map(all.map((each) => [each.id, each])), limit, partial };
 }
 
 /** A lease's times and keys. `own` are its keys for a user who may not list them. */
@@ -73,6 +75,9 @@ async function readLease({ id, own }, signal) {
   const keys = (own ?? (reply.keys ?? []).map(fromBase64)).sort(compare);
   return { id, own, ttl: Number(reply.TTL ?? -1), granted: Number(reply.grantedTTL ?? 0), keys, locks: [] };
 }
+
+/** As `readLease`, for those of the leases that have not ended. */
+const readLeases = async (leases, signal) => (await Promise.all(leases.map((each) => readLease(each, signal)))).filter(({ ttl }) => ttl >= 0);
 
 const mayRevoke = (lease, allowed) => lease.keys.every((key) => may(allowed, "write", key));
 
@@ -91,12 +96,17 @@ export function mount(root, signal) {
   sheet(root, "Leases, locks, elections", state, h("div", { class: "line pager" }, box), limits, h("h2", {}, "Locks, semaphores and elections"), held, h("h2", {}, "Leases"), remarks, pages.element, leases);
 
   async function read(signal) {
-    const { matches, alive, limit, partial } = await findLeases(box.value, signal);
+    const { matches, alive, limit, partial } = await findLeases(box.value.trim(), signal);
     const shown = pages.page(matches);
-    const found = (await Promise.all(shown.map((each) => readLease(each, signal)))).filter(({ ttl }) => ttl >= 0);
+    const found = await readLeases(shown, signal);
     const allowed = await permissions();
     const names = contested(found).filter((name) => may(allowed, "read", name, prefixEnd(name)));
-    const cards = (await Promise.all(names.map((name) => lockCard(name, found, alive, allowed, signal)))).filter(Boolean);
+    const lines = (await Promise.all(names.map(async (name) => [name, await line(name, found, alive, signal)]))).filter(([, contenders]) => contenders);
+    // Breaking a lock needs its holder's lease, which may be on another page.
+    const holding = new Set(lines.flatMap(([, { holders }]) => holders.map(({ lease }) => alive.get(lease))));
+    const elsewhere = [...holding].filter((each) => each && !shown.includes(each)).slice(0, SHOWN);
+    const known = [...found, ...(await readLeases(elsewhere, signal))];
+    const cards = await Promise.all(lines.map(([name, contenders]) => lockCard(name, contenders, known, allowed)));
     const none = !cards.length && (partial ? "None is among the keys that were read." : "No lock or semaphore is held, and no election has a leader.");
     const remark = shown.length < alive.size ? "Only those of the leases below are shown." : none;
     signal.throwIfAborted();
@@ -138,10 +148,7 @@ function clientOf(pair, lease) {
 }
 
 /** One lock, semaphore or election: its contenders in the order in which they came. Adds their places to the `locks` of their leases. */
-async function lockCard(name, found, alive, allowed, signal) {
-  const contenders = await line(name, found, alive, signal);
-  if (!contenders) return null;
-  const { places, holders, waiters, blocker, partial } = contenders;
+async function lockCard(name, { places, holders, waiters, blocker, partial }, found, allowed) {
   const listed = waiters.slice(0, WAITERS);
   const known = await times([...holders, ...listed].map((pair) => pair.created));
   const title = show(name.subarray(0, -1));

@@ -47,26 +47,26 @@ const slowRow = (each) =>
     cell("Member", visible(each.member)),
     cell("Client", h("code", {}, visible(each.address))),
     cell("User", visible(each.user)),
-    cell("Method", each.method, each.status !== "OK" && h("span", { class: "badge" }, each.status)),
+    cell("Method", each.method),
+    cell("Status", each.status),
     cell("Size", size(Number(each.request_bytes ?? 0) + Number(each.response_bytes ?? 0))),
     h("td", { class: "content" }, h("code", {}, visible(each.request))),
   );
 
-export function mount(root, mounted) {
+export function mount(root, mounted, route, go) {
   const nextSignal = signals(mounted);
   const state = h("div");
   const usage = h("div");
   const slow = h("div");
   let sample = null;
   const pages = pager("row", ROWS, () => drawUsage());
-  const choice = h("select", {}, Object.entries(GROUPS).map(([value, title]) => h("option", { value }, title)));
-  choice.addEventListener("change", restart);
+  const choice = h("select", { onchange: () => go(`#/load?by=${choice.value.toLowerCase()}`) }, Object.entries(GROUPS).map(([value, title]) => h("option", { value }, title)));
   const explanation = note("Sampled on all members while this page is open. A time of 100% equals one fully busy member.");
   sheet(root, "Load", state, h("h2", {}, "Busiest now"), explanation, h("p", {}, h("label", {}, "By ", choice)), usage, pages.element, h("h2", {}, "Slow requests"), slow);
 
   async function showSlow(signal) {
     const { requests = [] } = await call("overview/slow", { limit: SLOW }, { signal });
-    const columns = ["When", "Duration", "Member", "Client", "User", "Method", "Size", "Request"];
+    const columns = ["When", "Duration", "Member", "Client", "User", "Method", "Status", "Size", "Request"];
     const rows = h("tbody", {}, requests.toReversed().map(slowRow));
     const remark = requests.length ? requests.length === SLOW && `Only the last ${SLOW} are shown; the members' logs have the others.` : "There are none.";
     refill(slow, requests.length > 0 && table("Slow requests", "slow", columns, rows), remark && note(remark));
@@ -102,11 +102,14 @@ export function mount(root, mounted) {
     if (isDenied(error)) nextSignal();
   }
 
-  function restart() {
+  function update({ query }) {
+    const by = query.by?.toUpperCase();
+    choice.value = Object.hasOwn(GROUPS, by) ? by : "CLIENT";
     replace(usage, note("Sampling …"));
     pages.page([]);
     new View({ signal: nextSignal(), read, fail, everyMs: 0 }).refresh();
   }
 
-  restart();
+  update(route);
+  return update;
 }

@@ -39,20 +39,25 @@ export const promote = (member) =>
 export function lead(member) {
   const target = { targetID: member.ID };
   // A real etcd has only the second method, which only its leader accepts.
-  const transfer = () => call("overview/transfer-leadership", target).catch((error) => (isLacking(error) ? call("maintenance/transfer-leadership", target) : Promise.reject(error)));
+  const transfer = () => call("overview/transfer-leadership", target, { waits: false }).catch((error) => (isLacking(error) ? call("maintenance/transfer-leadership", target) : Promise.reject(error)));
   const texts = ["The current leader steps down. Writes pause briefly, and none is lost."];
   return confirm(`Make ${nameOf(member)} the leader?`, texts, "Transfer leadership", transfer, `${nameOf(member)} is now the leader.`, "primary");
+}
+
+/** The command that starts `member`, which was added and has no name yet. `all` are the cluster's members. */
+export function startCommand(member, all) {
+  const cluster = all.flatMap((each) => (each.peerURLs ?? []).map((url) => `${each.ID === member.ID ? "NAME" : nameOf(each)}=${url}`));
+  const peers = member.peerURLs.join(",");
+  const command = `pykvd --name NAME --initial-cluster-state existing \\\n  --initial-cluster ${cluster.join(",")} \\\n  --listen-peer-urls ${peers} \\\n  --initial-advertise-peer-urls ${peers}`;
+  return [note("To start it, replace NAME, and add its own client address:"), h("pre", { class: "value", tabindex: 0 }, command)];
 }
 
 export function add() {
   const url = h("input", { required: true, placeholder: "http://10.0.0.4:2380", pattern: " *(https?|unixs?)://.+", title: "Begin with http:// or https://, as in http://10.0.0.4:2380." });
   const learner = h("input", { type: "checkbox", checked: true });
   const write = async () => {
-    const peer = url.value.trim();
-    const reply = await call("cluster/member/add", { peerURLs: [peer], isLearner: learner.checked });
-    const all = reply.members.flatMap((each) => (each.peerURLs ?? []).map((known) => `${each.name || "NAME"}=${known}`));
-    const command = `pykvd --name NAME --initial-cluster-state existing \\\n  --initial-cluster ${all.join(",")} \\\n  --listen-peer-urls ${peer} \\\n  --initial-advertise-peer-urls ${peer}`;
-    return { content: [paragraphs("The member is added. To start it, replace NAME, and add its own client address:"), h("pre", { class: "value", tabindex: 0 }, command)] };
+    const { member, members } = await call("cluster/member/add", { peerURLs: [url.value.trim()], isLearner: learner.checked });
+    return { content: [paragraphs("The member is added."), startCommand(member, members)] };
   };
   const content = [
     paragraphs("This registers the new member. Then start it with the flags shown next.", "Adding a voter to a single-member cluster blocks writes until the voter starts. Adding a learner does not."),
@@ -62,15 +67,25 @@ export function add() {
   return act("Add a member", { content, action: "Add", write });
 }
 
-export async function compact() {
+/** The revision before which a compaction that keeps `seconds` discards the history; 0 if nothing is that old. */
+async function revisionKeeping(seconds, signal) {
+  if (!seconds) return (await range({ key: "AA==", count_only: true }, { signal })).revision;
+  const { revision = 0, oldest = 0 } = await revisionAt((await serverTime({ signal })) - seconds * 1000, signal).catch(unless(isOutOfRange, {}));
+  return revision > Math.max(1, oldest) ? revision : 0;
+}
+
+export const compact = () => act("Compact the history", { action: "Try again", read: askWhatToKeep });
+
+/** The form of a compaction. It begins with the longest time to keep that discards anything. */
+async function askWhatToKeep({ signal }) {
   const plain = await isPlain();
-  const kept = h("select", {}, KEPT.map(([text, , value]) => h("option", { value, disabled: plain && value > 0, selected: plain && !value }, text)));
+  const kept = h("select", {}, KEPT.map(([text, , value]) => h("option", { value, disabled: plain && value > 0 }, text)));
+  const revisions = await Promise.all(KEPT.map(([, , seconds]) => !(plain && seconds) && revisionKeeping(seconds, signal)));
+  kept.selectedIndex = revisions.findIndex(Boolean);
   const review = async ({ signal }) => {
     const [, age, seconds] = KEPT[kept.selectedIndex];
-    const { revision = 0, oldest = 0 } = seconds
-      ? await revisionAt((await serverTime({ signal })) - seconds * 1000, signal).catch(unless(isOutOfRange, {}))
-      : await range({ key: "AA==", count_only: true }, { signal });
-    if (seconds && revision <= Math.max(1, oldest)) throw new Error(`Nothing is older than ${age}. To free space, keep less.`);
+    const revision = await revisionKeeping(seconds, signal);
+    if (!revision) throw new Error(`Nothing is older than ${age}. To free space, keep less.`);
     const moment = await momentOf(revision);
     const write = async () => {
       const outcome = await call("kv/compaction", { revision, physical: true }).then(() => "is gone", unless(isOutOfRange, "was compacted already"));
@@ -84,7 +99,7 @@ export async function compact() {
     plain && note("etcd does not record times, so you cannot keep a time range."),
   ];
   const form = { content, action: "Review", read: review };
-  return act("Compact the history", form);
+  return form;
 }
 
 /** Defragment `member`, which must be the one that serves the page: the request names no member. */

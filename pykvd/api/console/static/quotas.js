@@ -25,7 +25,7 @@ export async function drawQuotas(container, admin, signal) {
       container,
       quotas.length
         ? table("Quotas", "quotas", ["Prefix", "Bytes", "Keys", "State", ""], h("tbody", {}, quotas.map((quota) => row(quota, admin))))
-        : note("No prefix has a quota."),
+        : note(admin ? "No prefix has a quota." : "There are none that you may see."),
       admin && h("div", { class: "actions", "data-key": "actions" }, button("Set a quota …", () => edit(quotas), { symbol: "plus", title: "Limit a prefix" })),
     );
   } catch (error) {
