@@ -4,9 +4,9 @@ import os
 import time
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import patch
 
-import grpcfrom unittest.mock import patch
-
+import grpc
 import pytest
 
 import pykvd
