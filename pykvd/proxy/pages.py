@@ -7,7 +7,7 @@ import json
 from typing import TYPE_CHECKING
 
 from pykvd.api.metrics import certificates, logs
-from pykvd.api.metrics.exposition import CONTENT_TYPE, counter, gauge, render
+from pykvd.common.exposition import CONTENT_TYPE, counter, gauge, render
 from pykvd.net.http import Application, Exchange, Handler, HttpServer, Response
 from pykvd.net.http.client import WebError, fetch
 from pykvd.net.http.message import TEXT, text_response

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pykvd.api.metrics import storage as storage_metrics
-from pykvd.api.metrics.exposition import render
 from pykvd.api.metrics.storage import quota_use
 from pykvd.cluster.node.node import ApplyError
 from pykvd.cluster.node.read.large_writes import LargeWrites
 from pykvd.common.etcd.methods import QUOTA_LIST
+from pykvd.common.exposition import render
 from pykvd.common.version import build
 from pykvd.doctor.samples import Samples
 from pykvd.pb import rpc_pb2 as rpc

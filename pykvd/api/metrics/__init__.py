@@ -6,11 +6,11 @@ each server in a process has its own metrics.
 
 Names, labels and buckets are etcd's if etcd has the metric, so that its dashboard and alert rules
 work; the others are called `pykvd_...`. docs/reference/metrics.md lists them.
-Read `exposition`, `metrics`, then one subject, such as `server`.
+Read `common/exposition.py`, `metrics`, then one subject, such as `server`.
 """
 
-from pykvd.api.metrics.exposition import CONTENT_TYPE
 from pykvd.api.metrics.health import HealthCounts
 from pykvd.api.metrics.metrics import Metrics
+from pykvd.common.exposition import CONTENT_TYPE
 
 __all__ = ["CONTENT_TYPE", "HealthCounts", "Metrics"]

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from pykvd.api.metrics.exposition import Family, counter, gauge
 from pykvd.cluster.archiver.archive_state import ArchiveState
+from pykvd.common.exposition import Family, counter, gauge
 
 
 def families(state: ArchiveState, interval: float) -> Iterator[Family]:

@@ -4,9 +4,9 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 
-from pykvd.api.metrics.exposition import Family, Labels, counter, counters, histograms, labels
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.methods import PLAIN
+from pykvd.common.exposition import Family, Labels, counter, counters, histograms, labels
 from pykvd.common.histogram import Histogram
 from pykvd.common.status import Code
 from pykvd.net.transport.cutoffs import Limit

@@ -4,7 +4,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from pykvd.api.metrics.exposition import Family, Labels, gauges, labels
+from pykvd.common.exposition import Family, Labels, gauges, labels
 from pykvd.net.tls.chains import needed_cas
 from pykvd.net.tls.inventory import Certificate, parse_all
 from pykvd.net.tls.loaded import LoadedFile

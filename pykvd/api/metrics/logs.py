@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from pykvd.api.metrics.exposition import Family, counter, gauge
+from pykvd.common.exposition import Family, counter, gauge
 from pykvd.common.logs import background
 
 

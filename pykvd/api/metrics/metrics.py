@@ -10,10 +10,10 @@ from contextlib import suppress
 from itertools import chain, product
 from typing import TYPE_CHECKING
 
-from pykvd.api.metrics.exposition import Family, counter, counters, gauge, gauges, labels, render
 from pykvd.api.metrics.health import HealthCounts
 from pykvd.api.metrics.process import LoopLag
 from pykvd.cluster.maintenance.consistency import CHECKS, OUTCOMES
+from pykvd.common.exposition import Family, counter, counters, gauge, gauges, labels, render
 from pykvd.doctor.windows import COUNTED, ELECTION_WINDOWS, WINDOW_S, Snapshots, lengths
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from pykvd.api.metrics.exposition import Family, counters, gauges, histogram, histograms, labels
+from pykvd.common.exposition import Family, counters, gauges, histogram, histograms, labels
 from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential
 from pykvd.common.sockets.resolving import blames_dns
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from pykvd.api.metrics.exposition import Family, counter, gauge, gauges, histogram, labels
+from pykvd.common.exposition import Family, counter, gauge, gauges, histogram, labels
 from pykvd.common.histogram import REQUEST_BOUNDS, Histogram
 from pykvd.common.open_files import client_budget
 from pykvd.common.timer_coalescing import on_beat

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.api.metrics.exposition import (
+from pykvd.common.exposition import (
     Family,
     counter,
     gauge,

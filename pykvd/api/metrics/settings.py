@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from pykvd.api.metrics.exposition import Family, gauge, gauges, labels
+from pykvd.common.exposition import Family, gauge, gauges, labels
 from pykvd.config import Config
 from pykvd.config.catalog import OPTIONS
 from pykvd.net.tls.loaded import LoadedFile

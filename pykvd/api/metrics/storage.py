@@ -7,7 +7,8 @@ from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from pykvd.api.metrics.calls import stream_count
-from pykvd.api.metrics.exposition import (
+from pykvd.common.etcd import methods
+from pykvd.common.exposition import (
     Family,
     Labels,
     counter,
@@ -17,7 +18,6 @@ from pykvd.api.metrics.exposition import (
     histogram,
     labels,
 )
-from pykvd.common.etcd import methods
 from pykvd.common.gotext.quoting import quote
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.quotas import MAX_QUOTAS

@@ -7,7 +7,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from pykvd.api.metrics import certificates
-from pykvd.api.metrics.exposition import render
+from pykvd.common.exposition import render
 from pykvd.config import Config
 from pykvd.doctor.samples import Samples
 from pykvd.net.tls.configured import member_tls

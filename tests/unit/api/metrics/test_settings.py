@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from pykvd.api.metrics import settings
-from pykvd.api.metrics.exposition import render
+from pykvd.common.exposition import render
 from pykvd.config import Config
 from pykvd.config.catalog import OPTIONS
 from pykvd.doctor.samples import Samples

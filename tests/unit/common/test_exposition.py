@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from prometheus_client.parser import text_string_to_metric_families
 
-from pykvd.api.metrics.exposition import counters, gauge, histogram, histograms, labels, render
+from pykvd.common.exposition import counters, gauge, histogram, histograms, labels, render
 from pykvd.common.histogram import DISK_BOUNDS, Histogram, exponential
 from pykvd.store.lessor import TTL_BOUNDS
 
