@@ -91,6 +91,17 @@ def test_txn_gives_10_for_a_false_compare_only_on_request(db, ctl):
     assert ctl("txn", text)[2] == 0
 
 
+def test_a_dry_run_of_import_gives_10_for_drift_only_on_request(db, ctl):
+    file = b'{"app/a": "1"}'
+    check = "import - app/ --dry-run --exit-code"
+    assert ctl(check, file)[1:] == (b"", 10)
+    assert ctl("import - app/ --dry-run", file)[2] == 0
+    db.put_many({"app/a": "1", "app/surplus": "1"})
+    assert ctl(check, file)[2] == 0
+    assert ctl(f"{check} --prune -w json", file)[2] == 10
+    assert ctl(check, b'{"app/a": "2", ')[2] == 3
+
+
 @pytest.mark.parametrize(
     "request_line",
     ["put --if-absent k v", "put --if-value= k v", "del --if-value=v k", "get --raw k"],
@@ -117,6 +128,7 @@ def test_a_line_of_txn_refuses_the_flags_for_branching(db, ctl, request_line):
         "put --if-value two words k v",
         "put --if-absent k",
         "del --if-value=v a z",
+        "import - --exit-code",
         "del --if-value=v k --prefix",
     ],
 )
