@@ -128,12 +128,22 @@ class Server(harness.Member):
 
     def cpu_seconds(self) -> float:
         """Its CPU time and that of its workers, with the threads that have ended."""
-        # The id that clock_getcpuclockid(3) gives; Python lacks that call.
-        return sum(time.clock_gettime(~pid << 3 | 2) for pid in self._family())
+        return sum(map(cpu_seconds, self._family()))
 
     def _family(self) -> list[int]:
         children = " ".join(text for _, text in _read(self.pid, "task/*/children"))
         return [self.pid, *map(int, children.split())]
+
+
+def cpu_seconds(pid: int) -> float:
+    """The CPU time of a process, without its children."""
+    # The id that clock_getcpuclockid(3) gives; Python lacks that call.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def megabytes(pid: int) -> float:
+    """The resident memory of a process, without mapped files."""
+    return _counter(pid, "RssAnon", "status") * 1024 / 1e6
 
 
 def wake_ups(pid: int) -> int:

@@ -76,6 +76,13 @@ def test_the_commands_benchmark_reports_nonzero_figures_for_every_row():
 
 
 @pytest.mark.long
+def test_the_follow_benchmark_reports_the_memory_under_changes_and_the_last_wait():
+    result = run("follow", "--rounds=1", "--keys=100", "--rate=100", "--seconds=0.2")
+    assert result.exit_code == 0, result.output
+    for row in ("memory, MB", "second 0.2 s of 100 changes a second", "last change until its run"):
+        assert row in result.output
+
+
 def test_the_benchmark_of_restored_members_reports_nonzero_figures_for_one_and_three():
     result = run("restored", "--servers=pykvd", "--rounds=1", "--keys=300")
     figures = re.findall(r"\| ([\d.,]+) \|", result.stdout)
