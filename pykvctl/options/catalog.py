@@ -63,6 +63,7 @@ CATALOG: dict[str, CatalogEntry] = {
     "queue list": CatalogEntry(QUEUES, "pykvctl queue list queues/"),
     "queue show": CatalogEntry(QUEUES, "pykvctl queue show queues/mail"),
     "queue status": CatalogEntry(QUEUES, "pykvctl queue status queues/mail"),
+    "queue metrics": CatalogEntry(QUEUES, "pykvctl queue metrics queues/ schedules/"),
     "queue put": CatalogEntry(QUEUES, "pykvctl queue put queues/mail hello --delay 10m"),
     "queue cancel": CatalogEntry(QUEUES, "pykvctl queue cancel queues/mail KEY"),
     "queue failed": CatalogEntry(QUEUES, "pykvctl queue failed queues/mail --namespace /shop/"),

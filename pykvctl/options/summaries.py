@@ -70,6 +70,7 @@ SUMMARIES = {
     "queue cancel": "Removes a job from a queue",
     "queue failed": "Lists the dead letters: jobs that failed their last attempt",
     "queue list": "Lists the queues with their counts and workers",
+    "queue metrics": "Prints or serves the metrics of queues and schedules, for Prometheus",
     "queue put": "Adds a job to a queue",
     "queue retry": "Requeues dead letters",
     "queue show": "Shows a queue's workers, their jobs, and the first waiting and delayed jobs",

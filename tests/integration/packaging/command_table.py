@@ -48,6 +48,7 @@ queue retry jobs --all
 queue status jobs
 queue put jobs job
 queue list
+queue metrics jobs
 queue show jobs
 queue cancel jobs jobs/1
 schedule status nightly ! there is no schedule
