@@ -1,9 +1,10 @@
 """The page Queues shows what the library sees, and acts with the rights of its user."""
 
+import json
 import os
 import socket
 from base64 import b64encode
-from datetime import timedelta
+from datetime import datetime, timedelta
 from threading import Event, Thread
 
 import pytest
@@ -12,21 +13,12 @@ from pykvd import Client
 from tests.harness import ETCD, PYKVD, running
 from tests.integration.console.browser import CUT_OFF, console, log_in, press
 from tests.integration.console.editing import finish
+from tests.integration.console.jobs import fail
 from tests.integration.console.local_console import local_console
 from tests.integration.http.serving import Connection, call
 
 MARKUP = "<img src=x onerror=alert(1)>"
 PROCESS = f"{socket.gethostname()} pid {os.getpid()}"
-
-
-def fail(queue, payload, **options):
-    """Make a dead letter."""
-
-    def handler(job):
-        raise ValueError(job.value.decode())
-
-    queue.put(payload, **options)
-    queue.work(handler, attempts=1, burst=True)
 
 
 def counts(card):
@@ -79,7 +71,7 @@ def test_a_queue_shows_workers_jobs_and_tracebacks_as_text_also_on_a_phone(brows
 
 def retry_and_cancel(tab, client):
     queue = client.queue("acted")
-    for payload in ("first", "second", "third"):
+    for payload in ("first", "second", "third", "dropped"):
         fail(queue, payload, name=payload)
     queue.put("unwanted")
     page = tab.open("#/queues/acted")
@@ -89,19 +81,22 @@ def retry_and_cancel(tab, client):
     finish(dialog, "Cancel the job")
     press(page.get_by_role("region", name="first"), "Retry")
     finish(dialog, "Retry 1 job")
+    press(page.get_by_role("region", name="dropped"), "Drop")
+    finish(dialog, "Drop the dead letter")
 
-    press(page, "Retry these 2")
+    press(page, "Retry all")
+    dialog.get_by_text("the 2 dead letters that the queue has now").wait_for()
+    second, _ = queue.failed()
     queue.put("newer", name="second")
     press(dialog, "Retry 2 jobs")
     dialog.get_by_text("1 job put back").wait_for()
-    (left,) = queue.failed()
-    assert (left.value, dialog.locator("pre").inner_text()) == (b"second", left.key.decode())
+    assert dialog.locator("pre").inner_text() == second.key.decode()
     press(dialog, "Close")
 
     press(page.get_by_role("row").filter(has_text="first"), "Cancel")
-    assert [queue.get(timeout=30) for _ in range(3)] == [b"first", b"newer", b"third"]
+    assert sorted(queue.get(timeout=30) for _ in range(3)) == [b"first", b"newer", b"third"]
     press(dialog, "Cancel the job")
-    dialog.get_by_text("no longer waiting").wait_for()
+    dialog.get_by_text("nothing was deleted").wait_for()
     press(dialog, "Close")
 
 
@@ -170,6 +165,64 @@ def test_schedules_show_their_last_and_next_run(tab, client):
             thread.join()
 
 
+def test_queues_in_trouble_come_first_and_stay_in_their_places(tab, client):
+    for number in range(30):
+        client.queue(f"ranked/{number:02}").put("later", delay=3600)
+    client.queue("ranked/28").put_many(["waits"] * 50)
+    fail(client.queue("ranked/29"), "broken")
+    client.queue("ranked/27").put_many(["runs", "waits"])
+    with client.queue("ranked/27").claim():
+        page = tab.open("#/queues?prefix=ranked/")
+        titles = page.locator(".queue > h3")
+        titles.first.wait_for()
+        assert titles.all_inner_texts()[:3] == ["ranked/28", "ranked/29", "ranked/00"]
+        troubles = page.locator(".troubled .troubles")
+        assert troubles.all_inner_texts() == ["has no worker", "has dead letters"]
+        client.queue("ranked/01").put_many(["waits"] * 100)
+        troubles.nth(2).wait_for()
+        assert titles.all_inner_texts()[:3] == ["ranked/28", "ranked/29", "ranked/00"]
+        axis = page.get_by_role("region", name="ranked/00").locator("text.axis")
+        assert axis.all_text_contents()[:2] == ["0", "1"]
+
+
+def store_schedule(client, name, *, success, attempt=None):
+    """Write a schedule for Tuesdays with the time of its last `success`, and of a second try."""
+    common = {"format": 1, "expression": "0 9 * * 2", "zone": "Europe/Berlin"}
+    run = {"host": "h", "pid": 1, "seconds": 1.0, "error": None}
+    run |= {"period": success, "started": success}
+    record = {"period": success, "run": run, "next_run": "2030-01-08T09:00:00+01:00"}
+    client.put(f"{name}/last-run", json.dumps(common | record))
+    if attempt:
+        run |= {"period": attempt, "started": attempt}
+        fields = {"run": run, "previous": run | {"error": "first error"}, "count": 2, "pause": 1}
+        fields |= {"retry_at": attempt, "period_end": record["next_run"]}
+        client.put(f"{name}/last-attempt", json.dumps(common | fields))
+        client.put(f"{name}/lock/1", "", lease=client.lease(600))
+
+
+def test_a_schedules_days_are_those_of_the_calendar_under_a_moved_clock(browser, server, client):
+    friday = "2030-01-04T20:00:00+01:00"
+    store_schedule(client, "moved/idle", success=friday)
+    store_schedule(client, "moved/busy", success=friday, attempt="2030-01-06T12:00:00+01:00")
+    sunday = datetime.fromisoformat("2030-01-06T13:00:00+01:00").timestamp()
+
+    def move_clock(route):
+        route.fulfill(json=route.fetch().json() | {"now_ns": str(int(sunday) * 10**9)})
+
+    with console(browser, server.url, timezone_id="Europe/Berlin") as tab:
+        tab.page.route("**/timeline/times", move_clock)
+        page = tab.open("#/queues?prefix=moved/")
+        idle, busy = (page.get_by_role("row").filter(has_text=name) for name in ("idle", "busy"))
+        for row in (idle, busy):
+            upcoming = row.locator("[data-label='Next run']")
+            upcoming.get_by_text("in 2 days").wait_for()
+            assert upcoming.inner_text().startswith("8 Jan 2030, 09:00:00 CET")
+            row.get_by_text("2 days ago").wait_for()
+        for text in ("Attempt 1: first error", "Attempt 2 is running", "Last success: 4 Jan 2030"):
+            assert text in busy.inner_text()
+        page.unroute_all(behavior="wait")
+
+
 def test_a_user_sees_and_changes_only_the_queues_that_its_roles_allow(browser):
     with (
         running(PYKVD, ["--bcrypt-cost=4"]) as server,
@@ -193,7 +246,12 @@ def test_a_user_sees_and_changes_only_the_queues_that_its_roles_allow(browser):
         assert page.get_by_role("button", name="Cancel").count() == 0
 
         # The server enforces this, whatever the page offers.
-        request = {"name": b64encode(b"read/q").decode(), "key": b64encode(keys["read/q"]).decode()}
+        job = root.get(keys["read/q"])
+        request = {
+            "name": b64encode(b"read/q").decode(),
+            "job_id": b64encode(job.key.removeprefix(b"read/q#/job/")).decode(),
+            "revision": str(job.mod_revision),
+        }
         token = call(server.endpoint, "/v3/auth/authenticate", {"name": "ann", "password": "pw"})
         for headers, status in (({"Authorization": token.json["token"]}, 403), ({}, 400)):
             url = f"{server.url}/ui/queues/cancel"
@@ -215,7 +273,8 @@ def test_a_user_sees_and_changes_only_the_queues_that_its_roles_allow(browser):
         ("show", {"name": ["cQ=="]}),
         ("queues", {"names": "cQ=="}),
         ("search-queues", {"prefix": "", "since": "-1"}),
-        ("cancel", {"name": "cQ==", "key": "b3RoZXI="}),
+        ("cancel", {"name": "cQ==", "job_id": "b3RoZXI="}),
+        ("retry", {"name": "cQ==", "key": "b3RoZXI=", "revision": "-1"}),
     ],
 )
 def test_a_malformed_request_is_refused(server, method, body):

@@ -116,6 +116,8 @@ export function act(title, first, { unsaved = () => false, ...options } = {}) {
       enable();
       const field = message ? step.retry : fields.querySelector(":is(input, select, textarea):enabled");
       (field || harmless || element.querySelector("button")).focus();
+      // In a long dialog the focus has scrolled to the buttons.
+      if (message) notice.scrollIntoView({ block: "nearest" });
     }
 
     async function run() {

@@ -198,15 +198,18 @@ async function withLogin(send) {
 const putsOf = ({ success = [], failure = [] }) =>
   [...success, ...failure].flatMap((op) => (op.request_txn ? putsOf(op.request_txn) : (op.request_put ?? [])));
 
-/** The prefixes whose quotas have no room for a refused write; else those whose use is hidden. */
-async function fullPrefixes(path, body) {
-  const puts = (path === "kv/put" ? [body] : putsOf(body)).map((put) => [fromBase64(put.key), fromBase64(put.value)]);
+/** The keys that a request puts, each as `[key, bytes]`. */
+const addedBy = (path, body) =>
+  (path === "kv/put" ? [body] : putsOf(body)).map(({ key, value }) => [fromBase64(key), fromBase64(key).length + fromBase64(value).length]);
+
+/** The prefixes whose quotas have no room for the keys that a refused write `adds`; else those whose use is hidden. */
+async function fullPrefixes(adds) {
   const { quotas = [] } = await request("quota/list", {}, {}).catch(() => ({}));
   const full = [];
   const hidden = [];
   for (const quota of quotas) {
     const prefix = fromBase64(quota.prefix);
-    const sizes = puts.filter(([key]) => startsWith(key, prefix)).map(([key, value]) => key.length + value.length);
+    const sizes = adds.filter(([key]) => startsWith(key, prefix)).map(([, bytes]) => bytes);
     if (quota.warn || quota.counting || !sizes.length) continue;
     const exceeds = (most, used, more) => most > 0 && Number(used ?? 0) + more > most;
     const bytes = sizes.reduce((sum, each) => sum + each);
@@ -216,14 +219,17 @@ async function fullPrefixes(path, body) {
   return full.length ? full : hidden;
 }
 
-/** The reply to one request, as a JSON value. Throws ApiError. A call `inBackground` asks for no login. */
+/**
+ * The reply to one request, as a JSON value. Throws ApiError. A call `inBackground` asks for no login.
+ * `adds` names the keys that the server will put, as `addedBy` does, if the request itself does not.
+ */
 export async function call(path, body = {}, options = {}) {
   const send = () => request(path, body, options);
   try {
     return await (options.inBackground ? send() : withLogin(send));
   } catch (error) {
     // The server's text cannot name the prefix: etcd's clients recognise it by its wording.
-    const full = error.reason === NO_SPACE ? await fullPrefixes(path, body) : [];
+    const full = error.reason === NO_SPACE ? await fullPrefixes(options.adds ?? addedBy(path, body)) : [];
     const names = full.map((prefix) => (prefix.length ? `"${show(prefix)}"` : "all keys"));
     if (names.length) error.message = `No room in the quota of ${names.join(" and ")}. The Cluster page shows the usage.`;
     if (isOutOfRange(error) && body.revision) {

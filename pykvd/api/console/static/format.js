@@ -37,7 +37,8 @@ export const fromNanos = (nanoseconds = 0) => Number(nanoseconds) / 1e6;
 
 const timeFormat = (style) => new Intl.DateTimeFormat(undefined, style).format;
 
-export const time = timeFormat({ dateStyle: "medium", timeStyle: "medium" });
+/** A date and a time of day, with the name of the browser's zone. */
+export const time = timeFormat({ dateStyle: "medium", timeStyle: "long" });
 
 /** The time of day with seconds. */
 export const exact = timeFormat({ timeStyle: "medium" });
@@ -46,9 +47,12 @@ export const hour = timeFormat({ timeStyle: "short" });
 
 const STEPS = Object.entries({ day: 86400, hour: 3600, minute: 60, second: 1 });
 
-/** `3 minutes ago`. */
+const midnightBefore = (milliseconds) => new Date(milliseconds).setHours(0, 0, 0, 0);
+
+/** `3 minutes ago`. Days are those of the calendar, since one day is called "tomorrow" or "yesterday". */
 export function ago(milliseconds) {
   const passed = (milliseconds - now()) / 1000;
   const [unit, length] = STEPS.find(([, each]) => Math.abs(passed) >= each) ?? STEPS.at(-1);
-  return relative.format(Math.trunc(passed / length), unit);
+  if (unit !== "day") return relative.format(Math.trunc(passed / length), unit);
+  return relative.format(Math.round((midnightBefore(milliseconds) - midnightBefore(now())) / 1000 / length), unit);
 }

@@ -17,8 +17,9 @@ function ceiling(value) {
 /**
  * A plot of `series` (`{name, values}`) over `moments` in milliseconds. `write` turns a value into
  * text; a value is null where there is none; `marks` are moments with a meaning (`{time, text}`).
+ * With `whole` the axis names only whole numbers.
  */
-export function plot(title, moments, series, { write = String, marks = [], small } = {}) {
+export function plot(title, moments, series, { write = String, marks = [], small, whole } = {}) {
   // The letters keep their size on a phone.
   const WIDTH = small || innerWidth < 700 ? 340 : 640;
   const last = moments.at(-1);
@@ -46,7 +47,7 @@ export function plot(title, moments, series, { write = String, marks = [], small
   const drawing = svg(
     "svg",
     { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": `${title} over time; now ${now}` },
-    [0, 0.5, 1].map((part) => [
+    [0, 0.5, 1].filter((part) => !whole || Number.isInteger(top * part)).map((part) => [
       svg("line", { class: "grid", x1: LEFT, x2: WIDTH - 8, y1: y(top * part), y2: y(top * part) }),
       svg("text", { x: LEFT - 6, y: y(top * part) + 4, class: "axis end" }, write(top * part)),
     ]),

@@ -1,55 +1,21 @@
-// Queues and schedules. The server runs the code of `pykvctl queue` and `schedule` for this page
-// (api/http/queues.py), so the page knows nothing of their keys.
+// The page of all queues and schedules. jobs.js has that of one queue.
 
-import { act, paragraphs } from "./act.js";
-import { call, isDenied, isFinal, unless } from "./api.js";
-import { compare, fromBase64, fromShown, prefixRange, show, startsWith, toAddress, toBase64, toText, visible } from "./bytes.js";
-import { actions, button, cell, facts, failure, h, note, replace, sheet, since, table, waiting } from "./dom.js";
-import { count, counted, now, seconds, size, time } from "./format.js";
-import { signals, View } from "./freshness.js";
-import { names, pager, refill } from "./list.js";
+import { isDenied, unless } from "./api.js";
+import { compare, fromBase64, fromShown, prefixRange, startsWith, toAddress, toBase64, visible } from "./bytes.js";
+import { button, cell, failure, h, note, sheet, since, table } from "./dom.js";
+import { now, seconds, time } from "./format.js";
+import { signals } from "./freshness.js";
+import { showQueue } from "./jobs.js";
+import { pager } from "./list.js";
 import { may, permissions, readable } from "./permissions.js";
-import { plot } from "./plot.js";
-import { addressOf } from "./route.js";
-import { preview } from "./value.js";
+import { ask, follow, load, processOf, queueCard, shown, troubles } from "./queue-card.js";
 
-const LOOK_MS = 3000;
 /** Even a search for new keys grows with the store, so the page waits this many times its duration before the next. */
 const SEARCH_PAUSE = 20;
 const CARDS = 24;
 const ROWS = 50;
-/** How many points a plot keeps: an hour's. */
-const POINTS = 1200;
-
-const ask = (method, body, options) => call(`../ui/queues/${method}`, body, options);
-const load = (method, body, signal) => ask(method, body, { signal, waits: true });
-const shown = (base64) => show(fromBase64(base64));
-const processOf = ({ host, pid }) => `${visible(host)} pid ${pid}`;
-
-/** Several lines as text. The bars keep `visible` from spelling out each line's indentation. */
-function text(content, label) {
-  const lines = content.split(/\r?\n/).map((line) => visible(`|${line}|`).slice(1, -1));
-  return h("pre", { class: "value scroll", tabindex: 0, "aria-label": label }, lines.join("\n"));
-}
-
-/** A queue's counts, and a plot of its length. `lengths` keeps the points of each queue while the page is open. */
-function queueCard({ name, counts, oldest_ready_s: oldest, workers, note: remark }, lengths, title) {
-  const points = [...(lengths.get(name)?.slice(1 - POINTS) ?? []), { at: now(), length: counts.waiting }];
-  lengths.set(name, points);
-  const drawing = plot("Length", points.map(({ at }) => at), [{ name: "waiting", values: points.map(({ length }) => length) }], { write: count, small: true });
-  // A new key makes `refill` replace the plot; if patched, it would keep old listeners.
-  drawing.dataset.key = performance.now();
-  const numbers = { Waiting: counts.waiting, Running: counts.claimed, Delayed: counts.delayed, Failed: counts.failed, Workers: workers };
-  const age = ["Oldest ready job", oldest === null ? "–" : seconds(oldest)];
-  return h(
-    "section",
-    { class: "card queue", "aria-label": shown(name), "data-key": name },
-    title,
-    facts([...Object.entries(numbers).map(([term, value]) => [term, count(value)]), age]),
-    remark && note(remark),
-    drawing,
-  );
-}
+/** The most queues that are all read to sort them. */
+const RANKED = 200;
 
 export function mount(root, mounted, route, go) {
   const nextSignal = signals(mounted);
@@ -57,24 +23,6 @@ export function mount(root, mounted, route, go) {
   const update = ({ path, query }) => (path.length ? showQueue(root, path, lengths, nextSignal()) : showAll(root, query.prefix ?? "", lengths, nextSignal(), go));
   update(route);
   return update;
-}
-
-/** An element that shows what `draw(signal)` resolves to, again and again; returns it with its view. */
-function follow(signal, draw) {
-  const [state, body] = [h("div"), h("div", {}, waiting())];
-  const fail = (error) => {
-    replace(state, failure(error));
-    if (isFinal(error)) replace(body);
-  };
-  const read = async (attempt) => {
-    const content = await draw(attempt);
-    attempt.throwIfAborted();
-    refill(body, content);
-    replace(state);
-  };
-  const view = new View({ signal, read, fail, everyMs: LOOK_MS, afterWrites: true });
-  view.refresh();
-  return { element: h("div", {}, state, body), view };
 }
 
 /**
@@ -96,10 +44,25 @@ async function search(noun, prefix, known, signal) {
   return isWhole;
 }
 
-/** The elements of a list of queues or schedules, of which `draw` gets `size` at a time. Only those are described. */
-function listing(noun, size, prefix, signal, draw) {
+const byName = (names) => [...names].sort((a, b) => compare(fromBase64(a), fromBase64(b)));
+
+/** Put the queues in trouble first, and of those the longest; null if there are too many to read them all. */
+async function troubledFirst(names, signal) {
+  if (names.length > RANKED) return null;
+  const backlog = ({ counts }) => counts.waiting + counts.failed;
+  const troubled = (await load("queues", { names }, signal)).filter((each) => troubles(each).length > 0);
+  return [...new Set([...troubled.sort((a, b) => backlog(b) - backlog(a)).map(({ name }) => name), ...names])];
+}
+
+/**
+ * The elements of a list of queues or schedules, of which `draw` gets `size` at a time. Only those are described.
+ * `rank` sorts the first names that are found. Later names go to the end, so that no entry jumps to another page.
+ */
+function listing(noun, size, prefix, signal, draw, rank = (names) => names) {
   const nothing = () => ({ names: new Set(), revisions: new Map(), nextSearch: 0, isWhole: true });
   let latest = nothing();
+  /** The first names in their order; null if they were too many to rank. */
+  let order;
   document.addEventListener("interrupted", () => (latest = nothing()), { signal });
   const pages = pager(noun, size, () => view.refresh());
   const read = async (known, attempt) => {
@@ -109,12 +72,14 @@ function listing(noun, size, prefix, signal, draw) {
       known.isWhole = await search(noun, prefix, known, attempt);
       known.nextSearch = isFirst ? 0 : begun + SEARCH_PAUSE * (performance.now() - begun);
     }
+    if (order === undefined) order = await rank(byName(known.names), attempt);
+    const remarks = [!known.isWhole && `Only the ${noun}s that your roles let you read are shown.`, !order && `More than ${RANKED} are sorted by name; enter a prefix to see those in trouble first.`];
     for (;;) {
-      const page = pages.page([...known.names].sort((a, b) => compare(fromBase64(a), fromBase64(b))));
+      const page = pages.page([...new Set([...(order ?? []), ...byName(known.names)])].filter((name) => known.names.has(name)));
       const entries = await load(`${noun}s`, { names: page }, attempt);
       // A name without an entry has lost its keys. Forget it, and fill the page with later names.
       const gone = page.filter((name) => !entries.some((each) => each.name === name));
-      if (!gone.length) return [!known.isWhole && note(`Only the ${noun}s that your roles let you read are shown.`), entries.length ? draw(entries) : note("There are none.")];
+      if (!gone.length) return [remarks.map((text) => text && note(text)), entries.length ? draw(entries) : note("There are none.")];
       for (const name of gone) known.names.delete(name);
     }
   };
@@ -141,92 +106,33 @@ function showAll(root, prefix, lengths, signal, go) {
     root,
     "Queues",
     h("form", { class: "line", onsubmit }, h("label", {}, "Names with the prefix ", typed), button("Show", null, { type: "submit" })),
-    listing("queue", CARDS, fromShown(prefix), signal, drawQueues),
+    listing("queue", CARDS, fromShown(prefix), signal, drawQueues, troubledFirst),
     h("h2", {}, "Schedules"),
     listing("schedule", ROWS, fromShown(prefix), signal, drawSchedules),
   );
 }
 
-function scheduleRow({ name, expression, zone, last_run: last, running, current_run: current, attempts, next_run: next }) {
-  const run = (each) => [since(each.started ?? each.period), ` on ${processOf(each)}`, each.seconds > 0 && `, took ${seconds(each.seconds)}`];
-  const upcoming = next ? [time(next), " (", since(next), next < now() && ", overdue", ")"] : "not known";
+function scheduleRow({ name, expression, zone, last_run: last, last_success: success, running, current_run: current, attempts, next_run: next }) {
+  const moment = (at) => [time(at), " (", since(at), ")"];
+  const run = (each) => [moment(each.started ?? each.period), ` on ${processOf(each)}`, each.seconds > 0 && `, took ${seconds(each.seconds)}`];
+  // `attempts` includes the one that is running. If that is the first, the last run belongs to an earlier period.
+  const failed = current ? attempts - 1 : attempts;
   return h(
     "tr",
     { "data-key": name },
     h("td", { class: "name" }, shown(name)),
     cell("When", h("code", {}, visible(expression ?? "not known")), zone && ` ${visible(zone)}`),
-    h("td", { class: "name", "data-label": "Last run" }, last ? run(last) : "never", last?.error && failure({ message: `${attempts ? `Attempt ${attempts}: ` : ""}${visible(last.error)}` })),
-    h("td", { class: "name", "data-label": "Next run" }, running ? ["running", current && [", began ", run(current)]] : upcoming),
+    h(
+      "td",
+      { class: "name", "data-label": "Last run" },
+      last ? run(last) : "never",
+      last?.error && [failure({ message: `${failed ? `Attempt ${failed}: ` : ""}${visible(last.error)}` }), note("Last success: ", success ? run(success) : "never")],
+    ),
+    h(
+      "td",
+      { class: "name", "data-label": "Next run" },
+      next ? [moment(next), !running && next < now() && ", overdue"] : "not known",
+      running && note(attempts > 1 ? `Attempt ${attempts} is running` : "Running", current && [" since ", run(current)]),
+    ),
   );
-}
-
-function showQueue(root, path, lengths, signal) {
-  const name = toBase64(path);
-  const part = (title, total, listed, content) =>
-    h("div", { "data-key": title }, h("h2", {}, title), listed.length ? content : note("There are none."), total > listed.length && note(`These are the first ${count(listed.length)} of ${count(total)}.`));
-
-  const { element } = follow(signal, async (attempt) => {
-    const [{ summary, workers, waiting: next, delayed, failed }, allowed] = await Promise.all([load("show", { name }, attempt), permissions()]);
-    const writes = ({ key }) => may(allowed, "write", fromBase64(key));
-    const jobs = (label, rows, ...more) => table(label, "jobs", ["Job", "Payload", "Attempts used", ...more, ""], h("tbody", {}, rows));
-    const cancelling = (job) => writes(job) && button("Cancel …", () => cancel(name, job));
-    const delayedRow = (job) => jobRow(job, cancelling(job), cell("Due in", job.due_in_s === null ? "not known" : seconds(job.due_in_s)));
-    const worker = (each) => h("div", { "data-key": each.id }, h("p", {}, `${processOf(each)} uses ${count(each.jobs.length)} of ${counted(each.slots, "slot")}`), jobs(`Jobs of ${processOf(each)}`, each.jobs.map((job) => jobRow(job))));
-    return [
-      !summary.exists && note("This queue has no keys."),
-      queueCard(summary, lengths),
-      part("Workers", 0, workers, workers.map(worker)),
-      part("Waiting jobs", summary.counts.waiting, next, jobs("Waiting jobs", next.map((job) => jobRow(job, cancelling(job))))),
-      part("Delayed jobs", summary.counts.delayed, delayed, jobs("Delayed jobs", delayed.map(delayedRow), "Due in")),
-      part("Dead letters", summary.counts.failed, failed, [
-        failed.length > 1 && failed.every(writes) && actions(button(`Retry these ${failed.length} …`, () => retry(name, failed))),
-        failed.map((letter) => letterCard(letter, writes(letter) && button("Retry …", () => retry(name, [letter])))),
-      ]),
-    ];
-  });
-  sheet(root, show(path), h("p", {}, h("a", { href: "#/queues" }, "All queues")), element);
-}
-
-const titleOf = ({ key, name }) => shown(name ?? key);
-const link = (job) => h("a", { href: addressOf(fromBase64(job.key), false) }, titleOf(job));
-
-/** The start of a job's payload, and its size if that is not all. */
-function payloadOf({ value, size: whole }) {
-  const start = fromBase64(value);
-  return [text(toText(start) ?? show(start), "Payload"), whole > start.length && note(`The payload has ${size(whole)}.`)];
-}
-
-const jobRow = (job, action, due) =>
-  h("tr", { "data-key": job.key }, h("td", { class: "name" }, link(job)), h("td", { class: "content" }, preview(fromBase64(job.value))), cell("Attempts used", count(job.attempts)), due, h("td", {}, action));
-
-const letterCard = (letter, action) =>
-  h(
-    "section",
-    { class: "card letter", "aria-label": titleOf(letter), "data-key": letter.key },
-    h("div", { class: "line" }, h("h3", {}, link(letter)), action),
-    h("p", { class: "failure" }, visible(letter.error ?? "No error is recorded."), letter.host && h("span", { class: "badge" }, processOf(letter))),
-    payloadOf(letter),
-    letter.traceback && text(letter.traceback.trimEnd(), "Traceback"),
-  );
-
-function cancel(name, job) {
-  const write = async () => {
-    const wasWaiting = await ask("cancel", { name, key: job.key });
-    return wasWaiting ? { done: "The job is cancelled." } : { content: paragraphs("The job was no longer waiting, so it may have run, or be running now. It will not run again.") };
-  };
-  return act(`Cancel ${titleOf(job)}?`, { content: [paragraphs("This deletes the job with this payload:"), payloadOf(job)], harmless: "Keep it", action: "Cancel the job", kind: "danger", write }, { wide: true });
-}
-
-function retry(name, letters) {
-  const [left, unsent] = [[], [...letters]];
-  const write = async ({ signal, say }) => {
-    for (; unsent.length && !signal.aborted; unsent.shift()) {
-      say(`${count(unsent.length)} left`);
-      if (!(await ask("retry", { name, key: unsent[0].key }))) left.push(fromBase64(unsent[0].key));
-    }
-    const done = `${counted(letters.length - left.length - unsent.length, "job")} put back.`;
-    return left.length ? { content: [paragraphs(done), names("Left out, because they are gone, or a newer job has their name:", left)] } : { done };
-  };
-  const content = [paragraphs("Each becomes a new job behind the waiting ones, with all its attempts."), letters.map((each) => [h("h3", {}, titleOf(each)), payloadOf(each)])];
-  return act(`Retry ${counted(letters.length, "dead letter")}?`, { content, action: `Retry ${counted(letters.length, "job")}`, write }, { wide: true });
 }

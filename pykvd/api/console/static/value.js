@@ -143,14 +143,17 @@ async function yaml(text) {
   return h("div", {}, fault && note(`Not valid YAML: ${fault}`), pieces(text, paint));
 }
 
+/** The text of the first bytes of a value, or null. The cut may fall inside a character, which has up to four bytes. */
+export const textOfStart = (start) => [0, 1, 2, 3].map((less) => toText(start.subarray(0, start.length - less))).find((each) => each !== null) ?? null;
+
 /** A value in one short line. */
 export function preview(bytes) {
   const found = kubernetes(bytes);
   if (found) return `${found.kind} ${[found.namespace, found.name].filter(Boolean).join("/")}`;
-  // The cut may fall inside a character, which has up to four bytes.
-  const text = [0, 1, 2, 3].map((less) => toText(bytes.subarray(0, PREVIEW - less))).find((each) => each !== null);
-  const more = bytes.length > PREVIEW ? " …" : "";
-  if (text === undefined) return show(bytes.subarray(0, PREVIEW)) + more;
+  const isCut = bytes.length > PREVIEW;
+  const text = isCut ? textOfStart(bytes.subarray(0, PREVIEW)) : toText(bytes);
+  const more = isCut ? " …" : "";
+  if (text === null) return show(bytes.subarray(0, PREVIEW)) + more;
   // Spaces at the ends stay, so that they are marked.
   const squeeze = (run, at, all) => (at && at + run.length < all.length ? " " : run.replace(/[\r\n]/g, ""));
   return visible((text + more).replace(/\s+/g, squeeze));
