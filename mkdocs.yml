@@ -66,6 +66,7 @@ nav:
       - Examples: examples.md
       - Tools:
           - Command line: cli.md
+          - Scripts and services: scripts.md
           - Console: console.md
           - HTTP and JSON: http.md
       - Setting up:
