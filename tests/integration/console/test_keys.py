@@ -302,3 +302,20 @@ def test_the_chosen_view_stays_when_the_value_changes(tab, client):
     page.get_by_text("5b 31 5d").wait_for()
     client.put("/viewed", "[2]")
     page.get_by_text("5b 32 5d").wait_for()
+
+
+def test_a_link_that_is_followed_while_its_folder_opens_adds_no_second_row(tab, client):
+    client.put_many({"slow/db/host": "h", "other": ""})
+    page = tab.open("#/keys")
+    reload(page)
+    page.get_by_role("treeitem", name="slow/").wait_for()
+    held = []
+    page.route("**/tree/**", lambda route: held.append(route))  # noqa: PLW0108 - Playwright takes no builtin
+    for address, title in (("keys/slow/", "slow/"), ("key/slow/db/host", "slow/db/host")):
+        tab.open(f"#/{address}").get_by_role("heading", name=title, exact=True).wait_for()
+    page.route("**/tree/**", lambda route: route.continue_())
+    for route in held:
+        route.continue_()
+    page.get_by_role("treeitem", name="host", selected=True).wait_for()
+    page.unroute_all()
+    assert page.get_by_role("treeitem", name="db/").count() == 1

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import ExitStack
+from datetime import UTC, datetime
 from itertools import count
 from typing import TYPE_CHECKING
 
@@ -11,7 +13,7 @@ import pytest
 from pykvd import Client
 from tests.harness import PYKVD, running, wait_until
 from tests.harness.freezing import frozen
-from tests.integration.console.browser import CUT_OFF, console, log_in, reload
+from tests.integration.console.browser import CUT_OFF, console, log_in, press, reload
 from tests.integration.console.outages import (
     copy_directory,
     in_background,
@@ -485,6 +487,40 @@ def test_a_keys_history_shows_a_restore_and_the_deleted_keys_lack_its_marker(bro
         page = tab.open("#/keys/?tab=deleted")
         page.locator(".choices li", has_text="gone").wait_for()
         assert page.locator(".choices li").count() == 1
+
+
+def next_whole_second() -> str:
+    """Wait for a whole second to pass; returns its start as the field Time takes it, in UTC."""
+    # A member dates revisions to the second, so stay that far from the last write.
+    second = int(time.time()) + 2
+    wait_until(lambda: time.time() > second + 1, "a second to pass")
+    return datetime.fromtimestamp(second, UTC).strftime("%Y-%m-%dT%H:%M:%S").removesuffix(":00")
+
+
+def test_a_time_between_a_backup_and_the_first_start_shows_the_restored_keys(browser, own_server):
+    with Client(own_server.endpoint) as client:
+        client.put("/app/key", "saved")
+        client.maintenance.save_snapshot(own_server.home / "backup.db")
+        client.put("/app/key", "lost")
+    moments = [next_whole_second()]
+    own_server.stop()
+    restore_snapshot(own_server)
+    moments.append(next_whole_second())
+    own_server.start()
+    with Client(own_server.endpoint) as client:
+        client.put("/app/key", "newer")
+    with console(browser, own_server.url, timezone_id="UTC") as tab:
+        for moment in moments:
+            page = tab.open("#/keys//app/")
+            page.get_by_role("cell", name="newer").wait_for()
+            dialog = page.get_by_role("dialog")
+            press(page, "Show the keys of another time")
+            dialog.get_by_label("Time").fill(moment)
+            press(dialog, "Show")
+            page.get_by_role("cell", name="saved").wait_for()
+            press(page, "Compare with now")
+            page.get_by_text("changed: /app/key").click()
+            page.locator(".diff td.removed:not(.number)", has_text="saved").wait_for()
 
 
 def test_a_lost_revision_is_called_lost_and_long_revisions_fit_a_phone(browser, own_server):

@@ -418,18 +418,19 @@ export class Tree {
     setTimeout(() => this.poll(), Math.max(POLL_MS, 20 * taken));
   }
 
+  /** Open a folder; resolves when its first page is read, also if an earlier call has opened it. */
   async expand(row) {
-    if (!row.folder || row.open) return;
+    if (!row.folder || row.open) return row.firstRead;
     row.element.setAttribute("aria-expanded", "true");
     if (row.child) {
       row.child.list.hidden = false;
       this.changed();
-      return;
+      return row.firstRead;
     }
     const list = h("ul", { role: "group" });
     row.element.append(list);
     row.child = this.level(row.path, list, row.level.depth + 1);
-    await row.child.load();
+    return (row.firstRead = row.child.load());
   }
 
   collapse(row) {
