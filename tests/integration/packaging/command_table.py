@@ -54,11 +54,11 @@ queue cancel jobs jobs/1
 schedule status nightly ! there is no schedule
 schedule list
 init 127.0.0.1
-hosts apply 127.0.0.2 ! is not a host
-hosts install . ! neither a wheel
-hosts restore --latest ! name an archive
+hosts apply 127.0.0.2 --dir pykvd-cluster ! is not a host
+hosts install . --dir pykvd-cluster ! neither a wheel
+hosts restore --latest --dir pykvd-cluster ! name an archive
 hosts recover --dir lost ! needs a host
-hosts remove 127.0.0.1 ! the only host
+hosts remove 127.0.0.1 --dir pykvd-cluster ! the only host
 endpoint health
 endpoint status -w table
 endpoint hashkv

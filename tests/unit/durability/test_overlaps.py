@@ -118,7 +118,7 @@ def test_a_second_init_command_is_refused_while_another_uses_the_cluster_folder(
 ):
     run(*words("init one.example"))
     second = meanwhile(lambda: run_cli(["init", job], {}))
-    run(*words("init --renew"))
+    run("init", "--renew")
     assert second == [(b"", b"Error: another command is using pykvd-cluster\n", 1)]
 
 
