@@ -79,7 +79,7 @@ def salvage(source: Path, target: Path) -> Salvaged:
             with (
                 appearing(target) as part,
                 closing(sqlite3.connect(part.with_name("pairs.sqlite"))) as pairs,
-                closing(Environment(part.parent, sync=False)) as store,
+                closing(Environment(part.parent, sync=False, page_size=remains.page_size)) as store,
             ):
                 return _Salvage(remains, pairs, store).run()
     except StoreDamagedError as error:

@@ -8,14 +8,14 @@ from contextlib import closing
 from struct import unpack_from
 from typing import TYPE_CHECKING
 
-from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.backend.environment import PAGE_BYTES, Environment
 from pykvd.store.mvcc.integrity.record_checksum import with_checksums
 
 if TYPE_CHECKING:
     from pathlib import Path
     from random import Random
 
-PAGE = 4096
+PAGE = PAGE_BYTES
 _NO_PAGE = (1 << 64) - 1
 
 

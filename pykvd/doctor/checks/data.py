@@ -58,7 +58,7 @@ RETENTION = (
 )
 #: A few commits after a defragmentation, a store's file has this many bytes of free pages again. So
 #: the doctor does not count them as space that defragmenting would free.
-ALWAYS_FREE = 64 << 10
+ALWAYS_FREE = 256 << 10
 REPLACE = "replace the member that `pykvctl alarm list` names (its log has the commands)"
 #: The command that shows a member's own table, by the table's name in the metrics.
 LISTINGS = {

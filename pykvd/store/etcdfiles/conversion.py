@@ -71,7 +71,8 @@ def fill_store(database: EtcdDatabase, directory: Path, progress: Progress) -> N
 
     Raises BoltError for corruption, OSError and lmdb.Error if it cannot be written.
     """
-    environment = Environment(directory, sync=False)
+    # With etcd's page size the data need about the quota that they needed in etcd.
+    environment = Environment(directory, sync=False, page_size=PAGE_BYTES)
     try:
         for table in _TABLES:
             entries: dict[tuple[str, bytes], bytes | None] = {

@@ -16,7 +16,7 @@ import pytest
 from pykvd.pb import rpc_pb2
 from pykvd.server.forming.advice import SALVAGE
 from tests.harness import PYKVD, Client, Server, wait_until
-from tests.harness.damage import change_in_place, store_file
+from tests.harness.damage import PAGE, change_in_place, store_file
 from tests.harness.methods import PUT, RANGE
 from tests.harness.server import memory_directory
 from tests.integration.cluster.cluster import clustered
@@ -64,8 +64,8 @@ def cut_store(member: Path) -> None:
 
 def damage_page(member: Path) -> None:
     (file,) = member.glob("db/*/data.mdb")
-    for page in range(2, file.stat().st_size // 4096):
-        flip(file, page * 4096)
+    for page in range(2, file.stat().st_size // PAGE):
+        flip(file, page * PAGE)
 
 
 def zero_log(member: Path) -> None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.store.datadir.directory import Directory, State
 from pykvd.store.datadir.storage import StorageMismatchError
+from pykvd.store.mvcc.backend.environment import PAGE_BYTES
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.table_checksum import CHECKSUMS_KEY, JOINT_TABLES
 from pykvd.store.mvcc.tables import META_TABLE, RECORD_TABLE
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
 
 REFUSALS = (StorageMismatchError, StoreDamagedError, WalDamaged, WalNotFound)
 KINDS_AT_ONCE = 3
-PAGE_BYTES, PAGE_HEAD_BYTES = 4096, 16
+PAGE_HEAD_BYTES = 16
 """Of LMDB."""
 
 

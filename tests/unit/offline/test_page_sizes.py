@@ -1,4 +1,4 @@
-"""A file has the page size of the machine that made it, which need not be this one's."""
+"""A new store has pages of 16 kB; older and converted stores, and their copies, keep theirs."""
 
 from contextlib import closing
 from pathlib import Path
@@ -10,10 +10,9 @@ from pykvd.offline.salvage import salvage
 from pykvd.offline.snapshot_file import RestoreError
 from pykvd.pb import kv_pb2, rpc_pb2
 from pykvd.store.mvcc.backend.environment import Environment
-from pykvd.store.mvcc.integrity.page_format import NO_PAGE, Tree, current_meta, first_pages
+from pykvd.store.mvcc.integrity.page_format import current_meta
 from pykvd.store.mvcc.integrity.verify import check_file, read_records
 from pykvd.store.mvcc.record import MAIN_SHIFT
-from pykvd.store.mvcc.tables import RECORD_TABLE
 
 
 def record(revision: int) -> bytes:
@@ -31,6 +30,11 @@ def records_of(file: Path) -> dict[int, bytes]:
     return dict(pair for batch in read_records(file, 1) for pair in zip(*batch, strict=True))
 
 
+def page_size_of(file: Path) -> int:
+    with file.open("rb") as opened:
+        return current_meta(file, opened.fileno()).page_size
+
+
 @pytest.fixture(params=[4096, 16384, 32768])
 def page_size(request: pytest.FixtureRequest) -> int:
     return request.param
@@ -38,26 +42,44 @@ def page_size(request: pytest.FixtureRequest) -> int:
 
 @pytest.fixture
 def file(tmp_path: Path, page_size: int) -> Path:
-    """Written by LMDB, which keeps the page size of a file that exists."""
     made = tmp_path / "1" / "data.mdb"
     made.parent.mkdir()
-    made.write_bytes(first_pages(page_size, {RECORD_TABLE: Tree(0, 0, 0, 0, 0, 0, 0, NO_PAGE)}))
-    with closing(Environment(made.parent, sync=False)) as store:
+    with closing(Environment(made.parent, sync=False, page_size=page_size)) as store:
         store.write([], [], {("meta", b"format"): b"3"})
         store.write(list(RECORDS.items()), [], {})
         store.write([], [], {("meta", b"so that"): b"both meta pages lead to the records"})
-    with made.open("rb") as opened:
-        assert current_meta(made, opened.fileno()).page_size == page_size
+    assert page_size_of(made) == page_size
     return made
 
 
-def test_a_store_with_another_page_size_can_be_read_and_copied(file: Path) -> None:
+def test_a_new_store_has_pages_of_16_kb(tmp_path: Path) -> None:
+    Environment(tmp_path, sync=False).close()
+    check_file(tmp_path / "data.mdb")
+    assert page_size_of(tmp_path / "data.mdb") == 16384
+
+
+def test_a_store_whose_records_lack_checksums_keeps_its_page_size_when_it_gets_them(
+    tmp_path: Path, page_size: int
+) -> None:
+    with closing(Environment(tmp_path, sync=False, page_size=page_size)) as store:
+        store.write(list(RECORDS.items()), [], {("meta", b"format"): b"2"})
+        store.write([], [], {("meta", b"format"): b"3"})
+        store.copy_to(tmp_path / "copy")
+    assert records_of(tmp_path / "copy" / "data.mdb") == RECORDS
+    assert page_size_of(tmp_path / "copy" / "data.mdb") == page_size
+
+
+def test_a_defragmentation_and_a_snapshot_keep_the_page_size(file: Path, page_size: int) -> None:
     assert records_of(file) == RECORDS
     with (
         closing(Environment(file.parent, sync=False)) as store,
         closing(store.successor(store.copy_to)) as copy,
     ):
-        assert records_of(copy.path / "data.mdb") == RECORDS
+        with closing(copy.export()) as export:
+            file.with_name("snapshot").write_bytes(export.open().read())
+        for each in (copy.path / "data.mdb", file.with_name("snapshot")):
+            assert records_of(each) == RECORDS
+            assert page_size_of(each) == page_size
 
 
 @pytest.mark.parametrize("zeroed", [(), (0,), (1,), (0, 1)], ids=str)
@@ -71,6 +93,7 @@ def test_a_damaged_store_with_another_page_size_can_be_salvaged(
     saved = file.parent.with_name("saved.db")
     losses = salvage(file, saved).losses
     assert records_of(saved) == RECORDS
+    assert page_size_of(saved) == page_size
     if len(zeroed) < 2:
         assert ["the last commit may be missing" in each for each in losses] == [True] * len(zeroed)
     else:

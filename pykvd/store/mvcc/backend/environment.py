@@ -28,6 +28,7 @@ from pykvd.store.mvcc.backend.read_ahead import ReadAhead
 from pykvd.store.mvcc.backend.reader_table import READERS, readers_in_memory
 from pykvd.store.mvcc.backend.spool import make_room
 from pykvd.store.mvcc.errors import StoreDamagedError
+from pykvd.store.mvcc.integrity.page_format import EMPTY_TREE, first_pages
 from pykvd.store.mvcc.integrity.scrub import Scrub
 from pykvd.store.mvcc.integrity.verify import (
     CHECKED_TOGETHER,
@@ -52,6 +53,9 @@ MAP_BYTES_MIN = 16 << 20
 #: If the process has an address space limit, growing the store's map must leave this many bytes for
 #: the rest of the process.
 RESERVED_BYTES = 128 << 20
+#: The page size of a new store. Checks and copies cost less with fewer pages than of LMDB's usual
+#: 4 kB (docs/adr/0003-store-layout.md).
+PAGE_BYTES = 16 << 10
 #: The name of the first numbered subdirectory that holds a store's LMDB environment.
 FIRST = "1"
 #: A replaced data file is freed by truncating it this many bytes at a time, with a pause in
@@ -93,6 +97,15 @@ def check_lmdb() -> None:
         f"{fault}: install the one from PyPI, in a virtual environment and without LMDB_PURE or "
         "LMDB_FORCE_SYSTEM: pip install --force-reinstall --no-cache-dir 'lmdb>=2'"
     )
+
+
+def _create(file: Path, page_size: int) -> None:
+    """Write an empty data file unless there is one.
+
+    LMDB has no option for the page size, but keeps that of a file which exists.
+    """
+    with suppress(FileExistsError), file.open("xb") as new:
+        new.write(first_pages(page_size, {RECORD_TABLE: EMPTY_TREE}))
 
 
 def _open(path: Path, **options: Any) -> lmdb.Environment:
@@ -142,12 +155,18 @@ class Environment:
     Both raise CorruptStoreError for what has changed since the file was checked (`verify.py`).
     """
 
-    def __init__(self, path: Path, *, sync: bool = True, readonly: bool = False) -> None:
+    def __init__(
+        self, path: Path, *, sync: bool = True, readonly: bool = False, page_size: int = PAGE_BYTES
+    ) -> None:
         """Open the directory `path`; for reading only, it may also be a data file.
+
+        An empty directory gets a new file with pages of `page_size` bytes.
 
         Raises `lmdb.Error` if it is not an environment, StoreDamagedError, NewerFormatError.
         """
         self.path = path
+        if not readonly:
+            _create(data_file(path), page_size)
         self._env = _open(
             path,
             readonly=readonly,
@@ -389,7 +408,8 @@ class Environment:
 
     def _rewrite(self, path: Path) -> None:
         """Copy record by record, so that those of older formats get their checksums."""
-        with closing(Environment(path, sync=self._env.flags()["sync"])) as copy:
+        sync = self._env.flags()["sync"]
+        with closing(Environment(path, sync=sync, page_size=self._env.stat()["psize"])) as copy:
             tables = {
                 (name, key): value for name in SMALL_TABLES for key, value in self.table(name)
             }

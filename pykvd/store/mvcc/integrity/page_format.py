@@ -67,6 +67,9 @@ class Tree(NamedTuple):
     root: int
 
 
+EMPTY_TREE: Final = Tree(0, 0, 0, 0, 0, 0, 0, NO_PAGE)
+
+
 class Meta(NamedTuple):
     """The content of an LMDB meta page; of a file's two, the later transaction's is current."""
 
@@ -147,7 +150,7 @@ def first_pages(page_size: int, trees: dict[str, Tree]) -> bytes:
     last = META_PAGES + sum(map(pages_of, trees.values()))
     head = _META.pack(_MAGIC, _VERSION, (last + 1) * page_size)
     head += TREE.pack(page_size, INTEGER_KEYS, 0, 0, 0, 0, 0, NO_PAGE)
-    even = TREE.pack(0, 0, 0, 0, 0, 0, 0, NO_PAGE) + _END.pack(META_PAGES - 1, 0)
+    even = TREE.pack(*EMPTY_TREE) + _END.pack(META_PAGES - 1, 0)
     odd = TREE.pack(0, 0, 1, 0, 1, 0, len(trees), META_PAGES) + _END.pack(last, 1)
     metas = [
         (PAGE.pack(number, 0, _META_PAGE, 0, 0) + head + rest).ljust(page_size, b"\0")

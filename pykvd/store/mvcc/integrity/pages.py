@@ -94,7 +94,7 @@ class FilePages:
         self._descriptor = descriptor
         self._size = size
         self._meta = meta
-        self._page_size = meta.page_size
+        self.page_size = meta.page_size
         if size < META_PAGES * meta.page_size:
             raise StoreCutShortError(file, 0, "the file is cut short: it ends in its head")
         if meta.last_page < META_PAGES - 1:
@@ -173,7 +173,7 @@ class FilePages:
         # Most of a file check's time is spent in this loop, so it calls none of our own functions
         # for an ordinary record.
         unpack = _RECORD.unpack_from
-        page_size = self._page_size
+        page_size = self.page_size
         keys: list[bytes] = []
         values: list[bytes] = []
         size = 0
@@ -271,7 +271,7 @@ class FilePages:
             yield number, page, low, high
             if self.copy:
                 self.copy.leaf(page)
-        padding = self._page_size if flags else 0
+        padding = self.page_size if flags else 0
         overflows = self._overflow_pages
         self._compare(
             Tree(padding, flags, depth, branches, leaves, overflows, self._entries, tree.root), tree
@@ -287,7 +287,7 @@ class FilePages:
         while number <= tree.root:
             _, _, kind, count = OVERFLOW_PAGE.unpack(self._read(number, HEAD_BYTES))
             if kind == OVERFLOW:
-                self._window_used += count * self._page_size
+                self._window_used += count * self.page_size
                 number += max(count, 1)
                 continue
             is_leaf, page = self.page(number)
@@ -378,7 +378,7 @@ class FilePages:
 
     def page(self, number: int) -> tuple[bool, bytes]:
         """Whether a page of a tree is a leaf, and its content."""
-        size = self._page_size
+        size = self.page_size
         at = number * size - self._window_offset
         # The work of `_read` and `_claim` is inlined here, because this method runs for every page.
         if at >= 0 and len(page := self._window[at : at + size]) == size:
@@ -414,7 +414,7 @@ class FilePages:
         # how much memory is taken.
         content = self._read(first, HEAD_BYTES + (length if length <= _PART_BYTES else 0))
         _, _, kind, count = OVERFLOW_PAGE.unpack_from(content)
-        if kind != OVERFLOW or count * self._page_size < HEAD_BYTES + length:
+        if kind != OVERFLOW or count * self.page_size < HEAD_BYTES + length:
             raise self._corruption(first, f"the head of page {first} is damaged")
         if first + count > len(self._seen):
             self._check_exists(first + count - 1)
@@ -430,7 +430,7 @@ class FilePages:
     def _read(self, number: int, size: int) -> memoryview:
         """The first `size` bytes from a page on; checks its number."""
         content = self._window
-        at = number * self._page_size - self._window_offset
+        at = number * self.page_size - self._window_offset
         if 0 <= at <= len(content) - size:
             self._window_used += size
         else:
@@ -447,15 +447,15 @@ class FilePages:
         Each call gives up the interpreter lock, and getting it back can take longer than reading.
         """
         self._check_exists(number)
-        offset = number * self._page_size
-        end = len(self._seen) * self._page_size
+        offset = number * self.page_size
+        end = len(self._seen) * self.page_size
         is_near = 0 <= offset - self._window_offset <= len(self._window) + _NEAR_BYTES
         ahead = min(2 * self._window_used, _PART_BYTES) if is_near else 0
         if self.wait:
             end = min(end, self.wait(min(offset + size, end)))
         content = os.pread(self._descriptor, min(size + ahead, end - offset), offset)
         if len(content) < size:
-            self._check_exists((offset + size - 1) // self._page_size)
+            self._check_exists((offset + size - 1) // self.page_size)
             raise StoreCutShortError(
                 self._file, self._offset_of(number), "the file is cut short while it is read"
             )
@@ -513,7 +513,7 @@ class FilePages:
         return StoreDamagedError(self._file, self._offset_of(number), reason)
 
     def _offset_of(self, number: int) -> int:
-        return number * self._page_size if number <= self._meta.last_page else -1
+        return number * self.page_size if number <= self._meta.last_page else -1
 
 
 def _taken(keys: list[bytes], values: list[bytes]) -> Records:

@@ -54,6 +54,7 @@ class SalvageReader:
         #: Whether the salvaged state may be from before the file's last commit.
         self.may_be_older = False
         self._pages, self._trees = self._open(file, descriptor, size)
+        self.page_size = self._pages.page_size
         #: The small tables that can be read, and match their checksums as far as that is known.
         self.tables: dict[str, dict[bytes, bytes]] = {}
         for name in set(SMALL_TABLES) & set(self._trees):

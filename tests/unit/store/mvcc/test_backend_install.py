@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import mmap
 import os
 import shutil
 from contextlib import closing
@@ -16,6 +15,7 @@ import pytest
 from pykvd.common.files.pinned_paths import LostError, Pins
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import StoreDamagedError
+from tests.harness.damage import PAGE
 from tests.harness.files import contents, swap_for_copy
 from tests.unit.store.mvcc.disk import Disk, put_alone, since
 
@@ -131,7 +131,7 @@ def test_reads_return_the_old_state_while_an_incoming_snapshots_index_is_being_b
 
 def test_a_received_file_with_a_corrupt_page_does_not_replace_the_store(disk, received):
     content = received.read_bytes()
-    page = content.rindex(b"theirs") // mmap.PAGESIZE * mmap.PAGESIZE
+    page = content.rindex(b"theirs") // PAGE * PAGE
     received.write_bytes(content[:page] + b"\xff" * 8 + content[page + 8 :])
     with pytest.raises(StoreDamagedError):
         disk.run(disk.store.install(received, {}, pytest.fail))

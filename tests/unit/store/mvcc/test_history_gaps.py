@@ -22,7 +22,7 @@ def test_a_history_read_raises_corruption_if_a_page_has_lost_its_last_record(the
         for revision in range(2, 800):
             disk.store.begin()
             for key in (b"a", b"b", b"c"):
-                disk.store.put(key, b"new value" if revision > 200 else b"old", 0)
+                disk.store.put(key, b"new value" * 15 if revision > 200 else b"old", 0)
             disk.store.end()
             if revision % 100 == 99:
                 disk.commit()

@@ -15,12 +15,15 @@ from pykvd.store.mvcc.integrity.verify import read_records
 
 pytestmark = pytest.mark.slow
 
+#: Small pages have few entries, so that all their bits can be tried.
 PAGE = 4096
 
 
-def copied(folder: Path, sizes, count: int, *, first=2 << 32, removed=0.0, number=b"3") -> Path:
+def copied(
+    folder: Path, sizes, count: int, *, first=2 << 32, removed=0.0, number=b"3", page_size=PAGE
+) -> Path:
     rng, ids = Random(1), range(first, first + 8 * count, 8)
-    with closing(Environment(folder, sync=False)) as store:
+    with closing(Environment(folder, sync=False, page_size=page_size)) as store:
         records = [(each, rng.randbytes(rng.choice(sizes))) for each in ids]
         store.write(records, [], {("meta", b"format"): number})
         store.write([], [each for each in ids if rng.random() < removed], {})
@@ -70,7 +73,9 @@ def flipping(file: Path, offsets, bits):
 
 @pytest.mark.parametrize("sizes", [[0], [300], [301], [301, 302], [2000], [9, 700] * 50 + [9000]])
 @pytest.mark.parametrize(
-    "options", [{}, {"number": b"2"}, {"removed": 0.7}, {"first": (1 << 64) - 8000}], ids=str
+    "options",
+    [{}, {"number": b"2"}, {"removed": 0.7}, {"first": (1 << 64) - 8000}, {"page_size": 16384}],
+    ids=str,
 )
 def test_the_batch_leaf_page_reader_returns_the_same_records_as_lmdb(
     tmp_path: Path, sizes, options

@@ -28,7 +28,7 @@ def record(number: int, size: int) -> tuple[list[int], list[bytes]]:
 @pytest.fixture
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     """A map of a few pages, where gigabytes are the rule."""
-    monkeypatch.setattr(module, "MAP_BYTES", 1 << 17)
+    monkeypatch.setattr(module, "MAP_BYTES", 1 << 19)
 
 
 @pytest.mark.usefixtures("small")

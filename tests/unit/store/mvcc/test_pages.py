@@ -44,7 +44,7 @@ for name in sys.argv[1:]:
 def file(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A store with small and large records, several levels of pages, free pages and tables."""
     folder = tmp_path_factory.mktemp("store")
-    environment = Environment(folder, sync=False)
+    environment = Environment(folder, sync=False, page_size=PAGE)
     records = [(i, b"v" * (20 if i % 500 else 9000)) for i in range(1, 6000)]
     environment.write(records, [], {("meta", b"k"): b"v", ("user", b"u" * 16): b"x" * 5000})
     environment.write([], range(1000, 2000), {})
