@@ -116,6 +116,7 @@ COMPILED = [
     "pykvd/store/mvcc/reads.py",
     "pykvd/store/mvcc/record.py",
     "pykvd/store/mvcc/integrity/record_checksum.py",
+    "pykvd/store/mvcc/record_parsing.py",
     "pykvd/store/mvcc/record_run.py",
     "pykvd/store/mvcc/store.py",
     "pykvd/store/mvcc/revision_times.py",

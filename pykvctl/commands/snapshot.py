@@ -16,7 +16,6 @@ from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible
 from pykvctl.terminal.progress_line import ProgressLine
-from pykvd.common.etcd.methods import SNAPSHOT
 from pykvd.common.files import durable, owners
 from pykvd.common.files.directories import path_meant
 from pykvd.common.flags.values import STRING
@@ -25,7 +24,6 @@ from pykvd.common.gotext.numbers import human_bytes
 from pykvd.common.gotext.quoting import quote
 from pykvd.common.platforms import require_unix
 from pykvd.common.terminals import is_fancy
-from pykvd.pb import rpc_pb2 as rpc
 
 if TYPE_CHECKING:
     from _typeshed import SupportsWrite
@@ -200,8 +198,10 @@ def _log(session: Session, message: str, *, logger: str = "", **fields: object) 
 
 def fetch(session: Session, client: "Client", file: "SupportsWrite[bytes]") -> str:
     """Write a snapshot to `file`; returns the storage version from the server, if any."""
-    # Import late, so that printing the help does not load the client library.
+    # Import late, so that the help and `snapshot status` load neither the client nor protobuf.
     from pykvd.client.services.snapshots import Checksum, Freshness  # noqa: PLC0415
+    from pykvd.common.etcd.methods import SNAPSHOT  # noqa: PLC0415
+    from pykvd.pb import rpc_pb2 as rpc  # noqa: PLC0415
 
     endpoint = client.endpoints[0]
     freshness = Freshness(client.engine)

@@ -34,7 +34,7 @@ from pykvd.offline.restore import (
 )
 from pykvd.offline.revision_bump import Bump, usual_amount
 from pykvd.pb.kv_pb2 import KeyValue
-from pykvd.server.forming.bootstrap import new_cluster
+from pykvd.server.forming.initial_cluster import new_cluster
 from pykvd.store.archive import (
     DEPLOYED_KEY,
     FORMAT,

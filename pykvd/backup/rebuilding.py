@@ -21,7 +21,8 @@ from pykvd.store.archive.replay import ArchiveReplay, Entries
 from pykvd.store.archive.timeline import RestorePlan
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.integrity.running_crc import Digest
-from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT, key_of, parse
+from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT, key_of
+from pykvd.store.mvcc.record_parsing import parse
 from pykvd.store.mvcc.revision_times import RevisionTimes
 from pykvd.store.mvcc.tables import (
     ALARM,

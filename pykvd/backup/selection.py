@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.store.archive import ArchiveError
 from pykvd.store.mvcc.integrity.verify import read_records
-from pykvd.store.mvcc.record import TOMBSTONE, keys_of, parse
+from pykvd.store.mvcc.record import TOMBSTONE, keys_of
+from pykvd.store.mvcc.record_parsing import parse
 
 if TYPE_CHECKING:
     import sqlite3

@@ -1,5 +1,7 @@
 """Imports for a package that loads its names when they are first used."""
 
+import sys
+from collections.abc import Callable, Mapping
 from importlib import import_module
 from importlib.util import find_spec
 
@@ -32,3 +34,21 @@ def load(module: str, name: str = "") -> object:
     except AttributeError as error:
         raise ImportError(f"cannot import {module}: {error}") from error
     return getattr(found, name) if name else found
+
+
+def loader(package: str, homes: Mapping[str, str]) -> Callable[[str], object]:
+    """Make the hook (PEP 562) by which a package imports each of its names at its first use.
+
+    `homes` has the names that each module defines, separated by spaces. Hide the hook from type
+    checkers, which would otherwise accept any name in the package.
+    """
+    home_of = {name: module for module, names in homes.items() for name in names.split()}
+
+    def attribute(name: str) -> object:
+        if name not in home_of:
+            raise AttributeError(f"module {package!r} has no attribute {name!r}")
+        value = load(home_of[name], name)
+        setattr(sys.modules[package], name, value)
+        return value
+
+    return attribute

@@ -9,8 +9,6 @@ from functools import cache
 from importlib import import_module
 from types import ModuleType
 
-from pykvd.common.logs import get_logger
-
 #: The modules that a build of Python omits if a C library is missing, each with that library's
 #: Debian package.
 _LIBRARIES = {
@@ -23,8 +21,6 @@ _LIBRARIES = {
     "zstd": "libzstd-dev",
 }
 _WHEEL = "pip install --force-reinstall --only-binary :all:"
-
-_log = get_logger()
 
 
 def remedy(error: ImportError) -> str:
@@ -45,7 +41,9 @@ def import_zstd() -> ModuleType:
 @cache
 def warn_once(effect: str, advice: str) -> None:
     """Warn, once per process, that a fallback is used in place of something that is missing."""
-    _log.warn(effect, advice=advice)
+    from pykvd.common.logs import get_logger  # noqa: PLC0415 - most commands log nothing
+
+    get_logger().warn(effect, advice=advice)
 
 
 def warn_of_fallbacks() -> None:

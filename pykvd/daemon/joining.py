@@ -10,10 +10,9 @@ from pykvd.daemon.protocol import OpenError
 from pykvd.net.listening import check_free
 from pykvd.raft import EntryKind
 from pykvd.server.forming.bootstrap import directory_of
-from pykvd.server.forming.rejoining import move_aside
 from pykvd.server.maintenance import open_archive
 from pykvd.store.apply.commands import Command, decode_commands
-from pykvd.store.datadir.directory import State
+from pykvd.store.datadir.directory import State, move_aside
 from pykvd.store.datadir.storage import Storage, open_storage
 from pykvd.store.mvcc import tables
 

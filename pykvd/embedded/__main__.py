@@ -17,7 +17,7 @@ from pykvd.config import Config
 from pykvd.embedded.background import THREAD
 from pykvd.embedded.cluster import BackgroundCluster
 from pykvd.net.listening import check_free
-from pykvd.server.forming.bootstrap import BootstrapError
+from pykvd.server.forming.initial_cluster import BootstrapError
 from pykvd.store.wal import WalError
 
 #: The default ports of `make cluster`: for each member, one for clients and one for peers.

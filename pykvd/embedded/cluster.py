@@ -29,7 +29,7 @@ from pykvd.config.options import named_options
 from pykvd.config.urls import URL
 from pykvd.embedded.background import BackgroundServer
 from pykvd.raft import NONE
-from pykvd.server.forming.bootstrap import new_cluster
+from pykvd.server.forming.initial_cluster import new_cluster
 from pykvd.server.member import STOPPED, Server
 from pykvd.server.running import RemovedError
 from pykvd.server.settings import (

@@ -12,10 +12,7 @@ from pykvd.common.files import owners
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.platforms import is_root
 from pykvd.common.version import VERSION
-from pykvd.config.member import DEFAULT_PEER_URLS
-from pykvd.daemon.location import check_owner
 from pykvd.daemon.protocol import Files, Hello, OpenError
-from pykvd.daemon.settings import remembered
 from pykvd.offline.snapshot_file import RestoreError
 from pykvd.store.datadir.directory import Directory
 
@@ -30,7 +27,9 @@ def is_applications(data_dir: Path) -> bool:
 
 def is_restored_alone(data_dir: Path) -> bool:
     """Whether a data directory was restored with the default peer URLs alone, and never started."""
-    from pykvd.server.forming.advice import stored_members  # noqa: PLC0415 - imports the archive
+    # Import late, so that `snapshot restore` loads neither the options nor the archive.
+    from pykvd.config.member import DEFAULT_PEER_URLS  # noqa: PLC0415
+    from pykvd.server.forming.advice import stored_members  # noqa: PLC0415
 
     urls = tuple(map(str, DEFAULT_PEER_URLS))
     members = stored_members(Directory.of(data_dir))
@@ -47,7 +46,10 @@ def application_stopped(data_dir: Path) -> Iterator[Path | None]:
     if not is_applications(data_dir):
         yield None
         return
-    from pykvd.daemon.attachment import Attachment  # noqa: PLC0415 - imports the client
+    # Import late, so that other restores load neither the client nor the options.
+    from pykvd.daemon.attachment import Attachment  # noqa: PLC0415
+    from pykvd.daemon.location import check_owner  # noqa: PLC0415
+    from pykvd.daemon.settings import remembered  # noqa: PLC0415
 
     hello = Hello("application", VERSION)
     attachment = Attachment(str(data_dir), hello)

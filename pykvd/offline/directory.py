@@ -12,7 +12,6 @@ import lmdb
 from pykvd.common.files import layout, owners
 from pykvd.common.files.oserrors import opening
 from pykvd.offline.snapshot_file import RestoreError, opened
-from pykvd.store.etcdfiles.log import holds_log
 from pykvd.store.mvcc.backend.environment import latest
 from pykvd.store.wal import DataDirLock, DataDirLockedError
 
@@ -66,6 +65,8 @@ def stopped_member(data_dir: Path, wal_dir: Path | None = None) -> Iterator[Memb
             member.stat()
         if not member.is_dir():
             raise MissingError(f"stat {member}: no such file or directory")
+        from pykvd.store.etcdfiles.log import holds_log  # noqa: PLC0415 - imports protobuf
+
         if wal_dir and holds_log(wal_dir):
             raise OfflineError(f"--wal-dir={wal_dir} holds the log of etcd, not this member's")
         owner = owners.owner_for(member)

@@ -10,7 +10,7 @@ from pykvd.offline.snapshot_file import opened, revision_of
 from pykvd.offline.verify import ReadOnlyFileSystem
 from pykvd.raft import EntryKind
 from pykvd.store.apply.commands import Command, decode_commands
-from pykvd.store.datadir.storage import APPLIED, BOOTSTRAP_ENTRY
+from pykvd.store.datadir.founding import APPLIED, BOOTSTRAP_ENTRY
 from pykvd.store.mvcc.tables import APPLIED_KEY, META_TABLE
 from pykvd.store.wal import Wal
 

@@ -7,8 +7,7 @@ from pykvd.offline.restore import Target, Warn, make_member
 from pykvd.offline.revision_bump import Bump
 from pykvd.offline.snapshot_file import opened_after_check, revision_of
 from pykvd.offline.snapshot_import import fill_from_snapshot
-from pykvd.store.apply.migration import MIGRATION_FORMAT, MIGRATION_KEY
-from pykvd.store.mvcc.tables import META_TABLE
+from pykvd.store.mvcc.tables import META_TABLE, MIGRATION_FORMAT, MIGRATION_KEY
 
 
 def restore_for_migration(

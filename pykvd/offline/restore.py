@@ -41,14 +41,12 @@ from pykvd.offline.snapshot_file import (
 from pykvd.offline.snapshot_import import fill_from_snapshot
 from pykvd.offline.trimming import trim
 from pykvd.pb.rpc_pb2 import CORRUPT
-from pykvd.server.forming.bootstrap import BootstrapError, check_named, new_cluster
+from pykvd.server.forming.initial_cluster import BootstrapError, check_named, new_cluster
 from pykvd.server.forming.peer_urls import look_up, same_listeners
-from pykvd.server.forming.rejoining import move_aside
-from pykvd.store.apply.migration import MIGRATION_ENDED, MIGRATION_KEY
 from pykvd.store.archive import PARENT_KEY
-from pykvd.store.datadir.directory import Directory, State
+from pykvd.store.datadir.directory import Directory, State, move_aside
 from pykvd.store.datadir.disk_errors import system_errors
-from pykvd.store.datadir.storage import CLUSTER_KEY, Bootstrap, bootstrap_again
+from pykvd.store.datadir.founding import CLUSTER_KEY, Bootstrap, bootstrap_again
 from pykvd.store.etcdfiles.bolt.reader import is_etcd
 from pykvd.store.membership import cluster_id
 from pykvd.store.mvcc.backend.environment import Environment
@@ -58,6 +56,8 @@ from pykvd.store.mvcc.tables import (
     ALARM_TABLE,
     MEMBER_TABLE,
     META_TABLE,
+    MIGRATION_ENDED,
+    MIGRATION_KEY,
     REMOVED_TABLE,
 )
 from pykvd.store.wal import DataDirLockedError, WalFailed
@@ -207,10 +207,10 @@ def usual_bump(target: Target, store: Environment, revision: int, archived: int 
     With several members the replaced stores are ignored: their revisions may differ, and all
     members must raise the revision by the same amount.
     """
-    from pykvd.offline.last_revision import last_revision  # noqa: PLC0415 - slow to import
-
     used = archived
     if target.replaces and _is_alone(target):
+        from pykvd.offline.last_revision import last_revision  # noqa: PLC0415 - slow to import
+
         used = max(used, last_revision(target.data_dir, target.wal_dir).number)
     return usual_amount(store, revision, used, alone=_is_alone(target))
 

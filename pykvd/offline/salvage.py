@@ -22,7 +22,7 @@ from pykvd.offline.convert import appearing
 from pykvd.offline.snapshot_file import RestoreError, parts_of
 from pykvd.offline.store_check import parse_strictly
 from pykvd.raft import ConfState
-from pykvd.store.datadir.storage import APPLIED, BOOTSTRAP_ENTRY, CONF_STATE_KEY
+from pykvd.store.datadir.founding import APPLIED, BOOTSTRAP_ENTRY, CONF_STATE_KEY
 from pykvd.store.etcdfiles.database import is_etcd
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import StoreDamagedError
@@ -30,7 +30,8 @@ from pykvd.store.mvcc.integrity.running_crc import Digest
 from pykvd.store.mvcc.integrity.salvage_reader import Remnant, SalvageReader
 from pykvd.store.mvcc.integrity.store_checksum import NO_DIGEST
 from pykvd.store.mvcc.integrity.verify import NEVER, check_format
-from pykvd.store.mvcc.record import ID_BYTES, MAIN_SHIFT, TOMBSTONE, key_of, parse
+from pykvd.store.mvcc.record import ID_BYTES, MAIN_SHIFT, TOMBSTONE, key_of
+from pykvd.store.mvcc.record_parsing import parse
 from pykvd.store.mvcc.tables import (
     APPLIED_KEY,
     AUTH_TABLE,

@@ -5,7 +5,8 @@ from pathlib import Path
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.offline.snapshot_file import opened_snapshot, readable_revision, revision_of
 from pykvd.pb.rpc_pb2 import RangeRequest, RangeResponse
-from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, key_of, parse
+from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, key_of
+from pykvd.store.mvcc.record_parsing import parse
 
 
 def snapshot_range(path: Path, request: RangeRequest) -> RangeResponse:

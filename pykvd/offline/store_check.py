@@ -23,22 +23,15 @@ from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.raft import ConfState
 from pykvd.raft.errors import MessageDecodeError
 from pykvd.store.auth.store import entry_key
-from pykvd.store.datadir.storage import APPLIED, CONF_STATE_KEY
+from pykvd.store.datadir.founding import APPLIED, CONF_STATE_KEY
 from pykvd.store.etcdfiles.database import is_etcd
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.backend.store_file import StoreFile
 from pykvd.store.mvcc.errors import StoreDamagedError
 from pykvd.store.mvcc.integrity.running_crc import Digest, Recount
 from pykvd.store.mvcc.integrity.verify import check_file, offset_of
-from pykvd.store.mvcc.record import (
-    FRESH,
-    ID_BYTES,
-    LEASED,
-    MAIN_SHIFT,
-    TOMBSTONE,
-    parse,
-    record_name,
-)
+from pykvd.store.mvcc.record import FRESH, ID_BYTES, LEASED, MAIN_SHIFT, TOMBSTONE, record_name
+from pykvd.store.mvcc.record_parsing import parse
 from pykvd.store.mvcc.tables import (
     ALARM,
     ALARM_TABLE,

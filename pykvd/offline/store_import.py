@@ -10,7 +10,7 @@ from pykvd.offline.snapshot_file import (
     opened_etcd,
 )
 from pykvd.offline.v2_import import V2ImportError, import_v2
-from pykvd.store.datadir.storage import APPLIED
+from pykvd.store.datadir.founding import APPLIED
 from pykvd.store.etcdfiles.conversion import fill_store
 from pykvd.store.etcdfiles.database import EtcdDatabase
 from pykvd.store.etcdfiles.log import LogError, LogTail, read_tail

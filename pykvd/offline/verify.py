@@ -22,7 +22,7 @@ from pykvd.offline.store_check import StoreReport, check_store
 from pykvd.raft import ConfChange, EntryKind
 from pykvd.raft.errors import MessageDecodeError
 from pykvd.store.apply.commands import decode_batch_head, decode_commands
-from pykvd.store.datadir.storage import Identity
+from pykvd.store.datadir.founding import Identity
 from pykvd.store.membership import MemberChange
 from pykvd.store.mvcc.backend.environment import leftovers
 from pykvd.store.wal import EntryRecord, Replay, Wal, WalDamaged, WalError, WalFailed, WalNewer

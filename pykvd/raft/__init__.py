@@ -5,41 +5,48 @@ Start reading at `raw_node` (the member), `ready` (the steps of its driver, and 
 `leader`; `log`, `progress`, `quorum`, `confchange` and `read_only` each implement one
 idea of the paper, independent of a member. `codec` turns messages into bytes and back.
 `fast_election` spares an election the random timeout.
+
+Each name is loaded when it is first used, so that a restore loads only `ConfState`.
 """
 
-from pykvd.raft.codec import decode_message, encode_message
-from pykvd.raft.config import RaftConfig
-from pykvd.raft.errors import (
-    ConfChangeError,
-    ConfigError,
-    InvariantError,
-    MessageDecodeError,
-    ProposalDropped,
-    RaftError,
-)
-from pykvd.raft.membership import (
-    ConfChange,
-    ConfChangeKind,
-    ConfChangeSingle,
-    ConfChangeTransition,
-    ConfState,
-)
-from pykvd.raft.message import Message, MessageKind
-from pykvd.raft.progress import ProgressState, ProgressStatus
-from pykvd.raft.raw_node import RawNode
-from pykvd.raft.ready import Ready, Status
-from pykvd.raft.types import (
-    NONE,
-    Entry,
-    EntryKind,
-    HardState,
-    Link,
-    Logger,
-    ReadState,
-    Role,
-    Snapshot,
-    SoftState,
-)
+from typing import TYPE_CHECKING
+
+from pykvd.common.lazy import loader
+
+if TYPE_CHECKING:
+    from pykvd.raft.codec import decode_message, encode_message
+    from pykvd.raft.config import RaftConfig
+    from pykvd.raft.errors import (
+        ConfChangeError,
+        ConfigError,
+        InvariantError,
+        MessageDecodeError,
+        ProposalDropped,
+        RaftError,
+    )
+    from pykvd.raft.membership import (
+        ConfChange,
+        ConfChangeKind,
+        ConfChangeSingle,
+        ConfChangeTransition,
+        ConfState,
+    )
+    from pykvd.raft.message import Message, MessageKind
+    from pykvd.raft.progress import ProgressState, ProgressStatus
+    from pykvd.raft.raw_node import RawNode
+    from pykvd.raft.ready import Ready, Status
+    from pykvd.raft.types import (
+        NONE,
+        Entry,
+        EntryKind,
+        HardState,
+        Link,
+        Logger,
+        ReadState,
+        Role,
+        Snapshot,
+        SoftState,
+    )
 
 __all__ = [
     "NONE",
@@ -74,3 +81,24 @@ __all__ = [
     "decode_message",
     "encode_message",
 ]
+
+_HOMES = {
+    "pykvd.raft.codec": "decode_message encode_message",
+    "pykvd.raft.config": "RaftConfig",
+    "pykvd.raft.errors": """
+        ConfChangeError ConfigError InvariantError MessageDecodeError ProposalDropped RaftError
+    """,
+    "pykvd.raft.membership": """
+        ConfChange ConfChangeKind ConfChangeSingle ConfChangeTransition ConfState
+    """,
+    "pykvd.raft.message": "Message MessageKind",
+    "pykvd.raft.progress": "ProgressState ProgressStatus",
+    "pykvd.raft.raw_node": "RawNode",
+    "pykvd.raft.ready": "Ready Status",
+    "pykvd.raft.types": """
+        NONE Entry EntryKind HardState Link Logger ReadState Role Snapshot SoftState
+    """,
+}
+
+if not TYPE_CHECKING:
+    __getattr__ = loader(__name__, _HOMES)

@@ -25,7 +25,8 @@ from pykvd.common.logs.unhandled import new_event_loop
 from pykvd.common.systemd import STOPPING, notify, notify_ready
 from pykvd.common.version import API_VERSION, VERSION, build
 from pykvd.config import Config, ConfigError
-from pykvd.server.forming.bootstrap import BootstrapError, FullClusterError
+from pykvd.server.forming.bootstrap import FullClusterError
+from pykvd.server.forming.initial_cluster import BootstrapError
 from pykvd.server.member import PROMOTION_INTERVAL, Server
 from pykvd.server.running import RemovedError
 from pykvd.server.unattended import Unattended

@@ -25,11 +25,8 @@ from pykvd.net.listening import by_address, check_free
 from pykvd.net.transport import Server as Listener
 from pykvd.net.transport.budget import MemoryBudget
 from pykvd.raft import InvariantError
-from pykvd.server.forming.bootstrap import (
-    BootstrapError,
-    bootstrap_member,
-    has_data,
-)
+from pykvd.server.forming.bootstrap import bootstrap_member, has_data
+from pykvd.server.forming.initial_cluster import BootstrapError
 from pykvd.server.listeners import client_limits, listen
 from pykvd.server.machine_memory import usable_memory
 from pykvd.server.maintenance import MaintenanceTasks, open_archive

@@ -15,7 +15,7 @@ from pykvd.cluster.node import force_new_cluster
 from pykvd.cluster.node.force_new_cluster import RemovedMemberError, expel_others
 from pykvd.cluster.node.reconfigurer import as_conf_change
 from pykvd.raft import EntryKind
-from pykvd.store.datadir.storage import Bootstrap, Identity
+from pykvd.store.datadir.founding import Bootstrap, Identity
 from pykvd.store.membership import Action, Member, MemberChange
 from pykvd.store.wal import EntryRecord, HardState
 from tests.harness.models import seeds

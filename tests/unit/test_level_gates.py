@@ -34,11 +34,10 @@ from pykvd.store import membership
 from pykvd.store.announcement import Announcement, holds_back, refusal
 from pykvd.store.apply.cluster_state import Skip, identity_request
 from pykvd.store.apply.commands import Command
-from pykvd.store.apply.migration import MIGRATION_FORMAT, MIGRATION_KEY
 from pykvd.store.apply.validate import STORE_REVISION
 from pykvd.store.auth.identity import ITSELF, UNMETERED
 from pykvd.store.mvcc.backend.environment import Environment
-from pykvd.store.mvcc.tables import FORMAT_KEY, META_TABLE
+from pykvd.store.mvcc.tables import FORMAT_KEY, META_TABLE, MIGRATION_FORMAT, MIGRATION_KEY
 from tests.harness import eventually
 from tests.harness.levels import release_of
 from tests.harness.server import memory_directory

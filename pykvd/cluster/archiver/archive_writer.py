@@ -28,7 +28,7 @@ from pykvd.store.archive.catalog import Catalog
 from pykvd.store.archive.changes import STEP, Changes, revision_of
 from pykvd.store.archive.names import Name, ObjectKind, Timeline
 from pykvd.store.archive.timeline import RestorableTimeline
-from pykvd.store.datadir.storage import APPLIED
+from pykvd.store.datadir.founding import APPLIED
 from pykvd.store.mvcc.backend.export import PIPE_BYTES, Export
 from pykvd.store.mvcc.backend.export_spill import Receiver
 from pykvd.store.mvcc.backend.spool import Chunk, Spool, SpoolError

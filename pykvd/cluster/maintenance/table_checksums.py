@@ -14,7 +14,7 @@ import google_crc32c
 
 from pykvd.common.levels import Level
 from pykvd.pb.auth_pb2 import User
-from pykvd.store.datadir.storage import APPLIED
+from pykvd.store.datadir.founding import APPLIED
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.integrity.running_crc import Digest
 from pykvd.store.mvcc.record import MAIN_SHIFT

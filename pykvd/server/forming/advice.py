@@ -19,8 +19,8 @@ from pykvd.common.formats import NewerFormatError
 from pykvd.server.forming.bootstrap import ForgottenError, directory_of
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.objects import Archive
+from pykvd.store.datadir.founding import Identity
 from pykvd.store.datadir.known_cluster import KnownCluster, OldCopy
-from pykvd.store.datadir.storage import Identity
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.backend.environment import latest, leftovers
 from pykvd.store.mvcc.errors import StoreDamagedError

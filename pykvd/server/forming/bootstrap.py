@@ -13,14 +13,20 @@ from pykvd.common.corruption import DamagedError
 from pykvd.common.files import layout
 from pykvd.common.logs import get_logger
 from pykvd.config.urls import URL
-from pykvd.config.values import quote
 from pykvd.server.forming.etcd_directory import conversion_advice
-from pykvd.server.forming.peer_urls import missing_from, resolve, same_listeners, spelled
+from pykvd.server.forming.initial_cluster import (
+    BootstrapError,
+    check_named,
+    new_cluster,
+    sorted_texts,
+)
+from pykvd.server.forming.peer_urls import same_listeners
 from pykvd.server.forming.rejoining import removal_files, was_set_aside
+from pykvd.server.forming.resolving import resolve
 from pykvd.store.datadir.directory import Directory, State, record_leaving
+from pykvd.store.datadir.founding import Bootstrap, Identity
 from pykvd.store.datadir.known_cluster import DiscoveryReceipt, KnownCluster
-from pykvd.store.datadir.storage import Bootstrap, Identity
-from pykvd.store.membership import Member, cluster_id, member_id
+from pykvd.store.membership import Member
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -44,10 +50,6 @@ ASKING_TIMEOUT = 1.0
 IGNORED = "discovery token is ignored since cluster already initialized; valid logs are found"
 
 _log = get_logger("bootstrap")
-
-
-class BootstrapError(Exception):
-    """The configuration does not describe a cluster that this member can bootstrap or join."""
 
 
 class FullClusterError(BootstrapError):
@@ -162,7 +164,7 @@ async def _join_or_bootstrap(
     from pykvd.cluster.discovery.join_loop import JoinLoop  # noqa: PLC0415
     from pykvd.cluster.peer import wire  # noqa: PLC0415
 
-    own = BootstrapMember(config.name, _texts(config.initial_advertise_peer_urls))
+    own = BootstrapMember(config.name, sorted_texts(config.initial_advertise_peer_urls))
     acceptor = BootstrapAcceptor(
         own, config.initial_cluster_token, member / layout.FOUNDERS, config.join
     )
@@ -255,71 +257,6 @@ async def _initial(config: Config, receipt: DiscoveryReceipt) -> _Initial:
     return _Initial({}, own, token)
 
 
-def new_cluster(name: str, named: Mapping[str, Sequence[URL]], token: str) -> Bootstrap:
-    """Make the bootstrap state of member `name`; the cluster is the same on all members."""
-    members = [Member(member_id(_texts(urls), token), "", _texts(urls)) for urls in named.values()]
-    own = member_id(_texts(named[name]), token)
-    identity = Identity(own, cluster_id(member.id for member in members))
-    names = {str(url): each for each, urls in named.items() for url in urls}
-    return Bootstrap(identity, members, joining=False, names=names)
-
-
-def _texts(urls: Sequence[URL]) -> tuple[str, ...]:
-    return tuple(sorted(str(url) for url in urls))
-
-
-def check_named(
-    name: str,
-    named: Mapping[str, Sequence[URL]],
-    advertised: Sequence[URL],
-    addresses: Mapping[str, frozenset[str]],
-) -> None:
-    """Check that the list has the member `name` with its URLs, and no URL twice.
-
-    `addresses` are those of host names. Raises BootstrapError with etcd's words.
-    """
-    if name not in named:
-        raise BootstrapError(
-            f"couldn't find local name {quote(name)} in the initial cluster configuration"
-        )
-    urls = [url for each in named.values() for url in each]
-    if len(set(map(spelled, urls))) < len(urls):
-        pairs = sorted(f"{each}={url}" for each, own in named.items() for url in own)
-        raise BootstrapError(f"initial cluster {','.join(pairs)} has duplicate url")
-    _check_advertised(name, advertised, named[name], addresses)
-
-
-def _check_advertised(
-    name: str,
-    advertised: Sequence[URL],
-    listed: Sequence[URL],
-    addresses: Mapping[str, frozenset[str]],
-) -> None:
-    texts = _texts(advertised)
-    missing = [f"{name}={url}" for url in sorted(missing_from(listed, advertised, addresses))]
-    if missing:
-        raise BootstrapError(
-            f"--initial-cluster has {','.join(missing)} but missing from "
-            f"--initial-advertise-peer-urls={','.join(texts)} "
-            f"({_difference(texts, _texts(listed))})"
-        )
-    unlisted = sorted(map(str, missing_from(advertised, listed, addresses)))
-    if unlisted:
-        cluster = ",".join(f"{name}={url}" for url in texts)
-        raise BootstrapError(
-            f"--initial-advertise-peer-urls has {','.join(unlisted)} but missing from "
-            f"--initial-cluster={cluster}"
-        )
-
-
-def _difference(left: Sequence[str], right: Sequence[str]) -> str:
-    """Describe how two sorted lists of URLs differ, in etcd's words."""
-    if len(left) != len(right):
-        return f"len([{' '.join(map(quote, left))}]) != len([{' '.join(map(quote, right))}])"
-    first, second = next(pair for pair in zip(left, right, strict=True) if pair[0] != pair[1])
-    return f"resolved urls: {quote(first)} != {quote(second)}"
-
-
 async def _join(
     config: Config, named: Mapping[str, Sequence[URL]], tls: TlsClient | None
 ) -> Bootstrap:
@@ -375,9 +312,9 @@ def match_members(
         if member is None:
             raise MismatchError(
                 "error validating peerURLs: PeerURLs: no match found for existing member "
-                f"({name}={','.join(_texts(urls))})",
+                f"({name}={','.join(sorted_texts(urls))})",
                 existing,
             )
         del left[member]
-        matched[name] = member._replace(peer_urls=_texts(urls))
+        matched[name] = member._replace(peer_urls=sorted_texts(urls))
     return matched

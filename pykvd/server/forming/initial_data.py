@@ -17,10 +17,9 @@ from pykvd.cluster.maintenance.table_checksums import read_table_checksums
 from pykvd.common import formats
 from pykvd.common.files import durable, layout
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.store.apply.migration import MIGRATION_ENDED, MIGRATION_KEY
-from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
+from pykvd.store.datadir.founding import BOOTSTRAP_ENTRY
 from pykvd.store.mvcc.hash import hash_loaded
-from pykvd.store.mvcc.tables import META_TABLE, QUOTA_KEY
+from pykvd.store.mvcc.tables import META_TABLE, MIGRATION_ENDED, MIGRATION_KEY, QUOTA_KEY
 
 if TYPE_CHECKING:
     from pykvd.cluster.node.local_member import LocalMember

@@ -12,10 +12,10 @@ from pykvd.common.files.directories import path_meant
 from pykvd.common.logs import get_logger
 from pykvd.common.threads import in_thread
 from pykvd.config import Config
-from pykvd.server.forming.bootstrap import BootstrapError
+from pykvd.server.forming.initial_cluster import BootstrapError
 from pykvd.store.archive import ArchiveError
 from pykvd.store.archive.objects import Archive
-from pykvd.store.datadir.storage import Bootstrap
+from pykvd.store.datadir.founding import Bootstrap
 from pykvd.store.membership import cluster_id
 from pykvd.store.mvcc.revision_times import EMPTY
 

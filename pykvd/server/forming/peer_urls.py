@@ -6,25 +6,18 @@ alone does not show that two URLs are the same; `localhost` is not resolved.
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 import socket
-from functools import partial
 from typing import TYPE_CHECKING
 
 from pykvd.common.logs import get_logger
 from pykvd.common.sockets.hostport import is_ip
-from pykvd.common.threads import in_thread
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from pykvd.config.urls import URL
 
-#: Seconds that a start waits for host names to resolve (etcd's figure).
-RESOLVE_TIMEOUT_S = 30.0
-#: Seconds between two look-ups of a name (etcd's figure).
-RETRY = 1.0
 
 _log = get_logger("bootstrap")
 
@@ -35,8 +28,8 @@ def same_listener(left: URL, right: URL, addresses: Mapping[str, frozenset[str]]
         return False
     if left.is_unix:
         return left.socket_path == right.socket_path
-    first = _host(left)
-    second = _host(right)
+    first = host_of(left)
+    second = host_of(right)
     if first == second:
         return True
     return not _hosts(first, addresses).isdisjoint(_hosts(second, addresses))
@@ -62,10 +55,10 @@ def same_listeners(
 
 def spelled(url: URL) -> str:
     """Normalize a URL, so that equal texts mean the same address without a look-up."""
-    return str(url) if url.is_unix else f"{url.scheme}://{_host(url)} {url.port}"
+    return str(url) if url.is_unix else f"{url.scheme}://{host_of(url)} {url.port}"
 
 
-def _host(url: URL) -> str:
+def host_of(url: URL) -> str:
     """Return a URL's host in normal form: a canonical IP address, or a lower-case name."""
     try:
         address = ipaddress.ip_address(url.host)
@@ -77,7 +70,7 @@ def _host(url: URL) -> str:
 def look_up(urls: Iterable[URL]) -> dict[str, frozenset[str]]:
     """Resolve the host names in `urls`, leaving out those that fail. This call blocks."""
     found = {}
-    for name in sorted(_names(urls)):
+    for name in sorted(names_of(urls)):
         try:
             results = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError) as error:
@@ -87,21 +80,7 @@ def look_up(urls: Iterable[URL]) -> dict[str, frozenset[str]]:
     return found
 
 
-def _names(urls: Iterable[URL]) -> set[str]:
-    hosts = {_host(url) for url in urls if not url.is_unix}
+def names_of(urls: Iterable[URL]) -> set[str]:
+    """Return the hosts in `urls` that need a look-up."""
+    hosts = {host_of(url) for url in urls if not url.is_unix}
     return {host for host in hosts - {"localhost"} if not is_ip(host)}
-
-
-async def resolve(
-    urls: Sequence[URL], timeout_s: float = RESOLVE_TIMEOUT_S
-) -> dict[str, frozenset[str]]:
-    """Resolve the host names in `urls`, retrying until the timeout for those that fail."""
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + timeout_s
-    found: dict[str, frozenset[str]] = {}
-    while True:
-        rest = [url for url in urls if _host(url) not in found]
-        found |= await in_thread(partial(look_up, rest))
-        if _names(urls) <= found.keys() or loop.time() + RETRY > deadline:
-            return found
-        await asyncio.sleep(RETRY)

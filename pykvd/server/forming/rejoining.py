@@ -11,14 +11,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pykvd.common.corruption import DamagedError
-from pykvd.common.files import durable, layout, owners, pinned_paths
+from pykvd.common.files import durable, layout, pinned_paths
 from pykvd.common.logs import get_logger
-from pykvd.store.wal import DataDirLock
-from pykvd.store.wal.log import segment_paths
+from pykvd.store.datadir.directory import Directory, move_aside
 
 if TYPE_CHECKING:
     from pykvd.config import Config
-    from pykvd.store.datadir.directory import Directory
 
 #: Seconds between checks of whether a member that has left may return.
 POLL_INTERVAL = 0.5
@@ -51,28 +49,6 @@ async def stay_out(directory: Directory) -> None:
     while path.exists():
         pinned_paths.verify(directory.member)
         await asyncio.sleep(POLL_INTERVAL)
-
-
-def move_aside(directory: Directory, owner: owners.Owner | None = None) -> tuple[Path, Path]:
-    """Rename the member's directory, and its log if that is elsewhere; return the new paths.
-
-    `owner`, if given, becomes the owner of new files and directories; a tool that runs as root
-    passes the user who owns the data. Raises DataDirLockedError if either directory is in use.
-    """
-    pinned_paths.verify(directory.member.parent)
-    pinned_paths.verify(directory.wal)
-    kept, kept_log = directory.paths_aside()
-    with DataDirLock(directory.member, owner) as lock:
-        directory.lock_log(lock)
-        segments = segment_paths(directory.wal) if directory.has_own_log_directory else ()
-        for segment in segments:
-            durable.make_directory(kept_log, 0o700, owner=owner)
-            pinned_paths.release(segment)
-            durable.rename(segment, kept_log / segment.name)
-        pinned_paths.release(directory.wal)
-        pinned_paths.release(directory.member)
-        durable.rename(directory.member, kept)
-    return kept, kept_log
 
 
 def set_aside(directory: Directory, reason: BaseException) -> None:

@@ -19,8 +19,8 @@ from pykvd.common.logs.repeats import Repeats
 from pykvd.common.timer_coalescing import on_beat
 from pykvd.server.forming.bootstrap import refusal_of
 from pykvd.server.forming.peer_poller import INTERVAL, PeerPoller
+from pykvd.store.datadir.founding import BOOTSTRAP_ENTRY
 from pykvd.store.datadir.known_cluster import KnownCluster, OldCopy
-from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -10,7 +10,6 @@ never change the outcome of a command: `api.v3.migration` refuses a BEGIN before
 
 from collections.abc import Callable, Iterable, Mapping
 from itertools import groupby
-from struct import Struct
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -29,16 +28,8 @@ from pykvd.store.apply.writes import KeyWriter
 from pykvd.store.auth.identity import ITSELF, Identity
 from pykvd.store.lessor import MAX_TTL, Lessor
 from pykvd.store.mvcc.store import Store
-from pykvd.store.mvcc.tables import META_TABLE
+from pykvd.store.mvcc.tables import META_TABLE, MIGRATION_ENDED, MIGRATION_FORMAT, MIGRATION_KEY
 
-#: The entry of the table `meta` that holds the id of the migrate-from session, and the revision up
-#: to which the store is a copy of the source cluster. A client's write ends a migration, but an
-#: older release would leave this entry in place. So the entry only counts while the store is at
-#: exactly that revision.
-MIGRATION_KEY: Final = b"filling"
-MIGRATION_FORMAT: Final = Struct(">Qq")
-#: The value of MIGRATION_KEY once the migration has ended; no store is ever at its revision, -1.
-MIGRATION_ENDED: Final = MIGRATION_FORMAT.pack(0, -1)
 #: `migrate-from` may send one batch of the source cluster's changes in several commands. Their data
 #: waits in numbered `meta` entries with this prefix until the last command arrives.
 _PART_KEY: Final = b"filling_part/"

@@ -9,12 +9,14 @@ than any cluster writes.
 """
 
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.common.formats import BUMP_REVISION, marker_key
 from pykvd.store.mvcc.gaps import SMALLEST_BUMP, Gap
-from pykvd.store.mvcc.store import Store
 from pykvd.store.mvcc.tables import META_TABLE, RECOVERY_KEY, RESTORED_KEY
+
+if TYPE_CHECKING:
+    from pykvd.store.mvcc.store import Store
 
 #: 2026-01-01 in nanoseconds since the Unix epoch.
 _EPOCH_NS = 1_767_225_600 * 10**9
@@ -69,7 +71,7 @@ class Recoveries:
     The callback `end_write` completes the store's current write, and sends its events to watchers.
     """
 
-    def __init__(self, store: Store, end_write: Callable[[], None]) -> None:
+    def __init__(self, store: "Store", end_write: Callable[[], None]) -> None:
         self._store = store
         self._end_write = end_write
         self.last = Recovery()

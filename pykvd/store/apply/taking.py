@@ -16,7 +16,7 @@ from pykvd.store.apply.permissions import Caller
 from pykvd.store.auth.store import AuthStore
 from pykvd.store.mvcc.operations import DeleteOp, Op, PutOp, RangeOp, TakeOp, TxnOp
 from pykvd.store.mvcc.reads import encode_totals, op_header, op_prefix
-from pykvd.store.mvcc.record import parse
+from pykvd.store.mvcc.record_parsing import parse
 from pykvd.store.mvcc.store import Store
 
 #: The most jobs that one take may end, and the most that it may claim.

@@ -7,7 +7,7 @@ from pykvd.store.apply.quotas import Quotas
 from pykvd.store.lessor import Lessor
 from pykvd.store.mvcc.index import Resume, ids_of
 from pykvd.store.mvcc.operations import DeleteOp, PutOp
-from pykvd.store.mvcc.record import parse
+from pykvd.store.mvcc.record_parsing import parse
 from pykvd.store.mvcc.store import Store
 
 

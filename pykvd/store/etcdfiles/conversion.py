@@ -16,7 +16,7 @@ from pykvd.pb.etcd_files_pb2 import Lease
 from pykvd.pb.rpc_pb2 import AlarmMember
 from pykvd.raft import ConfState
 from pykvd.store.auth.store import ENABLED, REVISION
-from pykvd.store.datadir.storage import APPLIED, CONF_STATE_KEY
+from pykvd.store.datadir.founding import APPLIED, CONF_STATE_KEY
 from pykvd.store.etcdfiles.bolt.writer import PAGE_BYTES, BoltWriter
 from pykvd.store.etcdfiles.database import EtcdDatabase
 from pykvd.store.membership import Member

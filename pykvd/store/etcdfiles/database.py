@@ -21,7 +21,7 @@ from pykvd.pb.kv_pb2 import KeyValue
 from pykvd.pb.rpc_pb2 import AlarmMember
 from pykvd.raft import ConfState
 from pykvd.store.auth.store import ENABLED, REVISION, entry_key
-from pykvd.store.datadir.storage import APPLIED, CONF_STATE_KEY
+from pykvd.store.datadir.founding import APPLIED, CONF_STATE_KEY
 from pykvd.store.etcdfiles.bolt.pages import BoltError
 from pykvd.store.etcdfiles.bolt.reader import Bucket, is_etcd, open_map, open_root
 from pykvd.store.membership import Member

@@ -9,7 +9,8 @@ from pykvd.pb.rpc_pb2 import Compare, RangeRequest
 from pykvd.store.mvcc.index import Page, ids_of
 from pykvd.store.mvcc.operations import Comparison
 from pykvd.store.mvcc.ranges import RangeReader
-from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT, parse
+from pykvd.store.mvcc.record import LEASED, MAIN_SHIFT
+from pykvd.store.mvcc.record_parsing import parse
 from pykvd.store.mvcc.store import Store
 
 _VERSION: Final = int(Compare.VERSION)

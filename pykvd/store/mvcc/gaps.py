@@ -17,20 +17,22 @@ A cluster also skips revisions in this way at its first start after a restore or
 (`apply/recoveries.py`). Two gaps without a write between them count as one.
 """
 
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.common.formats import RESTORE_MARKER, REVISION_DIGITS, marker_key
-from pykvd.store.mvcc.backend.backend import Backend
-from pykvd.store.mvcc.index import Index
 from pykvd.store.mvcc.record import (
     FRESH,
     MAIN_SHIFT,
     TOMBSTONE,
     encode_key_value,
     encode_tombstones,
-    parse,
 )
+from pykvd.store.mvcc.record_parsing import parse
+
+if TYPE_CHECKING:
+    from pykvd.store.mvcc.backend.backend import Backend
+    from pykvd.store.mvcc.index import Index
 
 #: The smallest R - S (see the module's docstring) for which S+1 lies in the gap.
 SMALLEST_BUMP = 4
@@ -98,7 +100,7 @@ def marker_records(before: int, restored: int) -> list[tuple[int, bytes]]:
     ]
 
 
-def find_gaps(index: Index, backend: Backend) -> Gaps:
+def find_gaps(index: "Index", backend: "Backend") -> Gaps:
     """Find the gaps of a loaded store.
 
     A marker counts only if the store has no record between the revision in its value and the

@@ -9,17 +9,19 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice, repeat
 from struct import Struct
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import google_crc32c
 
 from pykvd.common.steps import STEP
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.backend.store_file import StoreFile
-from pykvd.store.mvcc.index import Index
 from pykvd.store.mvcc.integrity.store_checksum import STEP_BYTES
 from pykvd.store.mvcc.record import FLAGS, ID_BYTES, MAIN_SHIFT, SUB_SHIFT, TOMBSTONE
 from pykvd.store.mvcc.record_run import RecordRun, run_of
+
+if TYPE_CHECKING:
+    from pykvd.store.mvcc.index import Index
 
 _KEY = Struct(">QcQ")
 _SUB_MASK = (1 << MAIN_SHIFT) - 1
@@ -69,7 +71,7 @@ def hash_kv(environment: StoreFile, revision: int, compact_revision: int) -> int
 
 
 def hash_loaded(
-    environment: Environment, index: Index, revision: int, compact_revision: int
+    environment: Environment, index: "Index", revision: int, compact_revision: int
 ) -> int:
     """Return `hash_kv` of a file that was just loaded into `index`; neither may change meanwhile.
 
@@ -137,7 +139,7 @@ def _runs(file: StoreFile, revision: int) -> Iterator[RecordRun]:
         yield run_of(some)
 
 
-def _kept_in_index(index: Index, revision: int, *, recreated: bool) -> _Kept:
+def _kept_in_index(index: "Index", revision: int, *, recreated: bool) -> _Kept:
     """The `_KeptAt` of a file that has an index."""
     # A key without past versions has only one record, which is kept.
     dropped: list[int] = []

@@ -20,15 +20,8 @@ from pykvd.store.mvcc.errors import CompactedError
 from pykvd.store.mvcc.index import Index, LiveEntry, Page, Resume, ids_of
 from pykvd.store.mvcc.key_runs import KeyRuns
 from pykvd.store.mvcc.past_counts import PastCounts
-from pykvd.store.mvcc.record import (
-    FRESH,
-    LEASED,
-    MAIN_SHIFT,
-    encode_key,
-    encode_key_value,
-    parse,
-    without_value,
-)
+from pykvd.store.mvcc.record import FRESH, LEASED, MAIN_SHIFT, encode_key, encode_key_value
+from pykvd.store.mvcc.record_parsing import parse, without_value
 
 T = TypeVar("T")
 

@@ -15,7 +15,6 @@ from operator import add
 from typing import Final
 
 from pykvd.common.etcd.protowire import KEY_VALUE, LOW_VARINTS, SMALL_VARINTS, read_varint, varint
-from pykvd.pb.kv_pb2 import KeyValue
 
 TOMBSTONE: Final = 1
 LEASED: Final = 2
@@ -146,16 +145,3 @@ def value_size(framed: bytes) -> int:
         if tag == _VALUE_TAG:
             return number
     return 0
-
-
-def parse(framed: bytes) -> KeyValue:
-    """Parse a stored record into a KeyValue message."""
-    return KeyValue.FromString(body_of(framed))
-
-
-def without_value(framed: bytes) -> bytes:
-    """Return a stored record with its value removed, for keys_only reads."""
-    kv = parse(framed)
-    kv.ClearField("value")
-    body = kv.SerializeToString()
-    return KEY_VALUE + varint(len(body)) + body

@@ -53,6 +53,13 @@ FORMAT_KEY = b"format"
 SNAPSHOT_KEY = b"snapshot_format"
 #: Table `meta`: the cluster's identity, then those that it had before, separated by spaces.
 IDENTITY_KEY = b"identity"
+#: Table `meta`: the id of the migrate-from session, and the revision up to which the store is a
+#: copy of the source cluster. A client's write ends a migration, but an older release would leave
+#: this entry in place. So the entry only counts while the store is at exactly that revision.
+MIGRATION_KEY = b"filling"
+MIGRATION_FORMAT = Struct(">Qq")
+#: The value of MIGRATION_KEY once the migration has ended; no store is ever at its revision, -1.
+MIGRATION_ENDED = MIGRATION_FORMAT.pack(0, -1)
 #: Table `meta`: this name followed by a key prefix holds the limits of that prefix's quota: bytes,
 #: keys, and whether it only warns.
 QUOTA_KEY = b"quota/"

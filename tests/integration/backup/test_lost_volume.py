@@ -11,7 +11,7 @@ import pytest
 
 import pykvd
 import pykvd.backup
-from pykvd.server.forming.bootstrap import BootstrapError
+from pykvd.server.forming.initial_cluster import BootstrapError
 from pykvd.store.archive import StoreError
 from pykvd.store.archive.objects import Archive
 from tests.integration.pykvctl.runner import run_cli

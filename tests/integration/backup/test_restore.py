@@ -15,7 +15,7 @@ from pykvd.backup import BUMP_REVISION, ArchiveError, Target
 from pykvd.config.urls import parse_members
 from pykvd.offline.restore import restore as restore_snapshot
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.server.forming.bootstrap import new_cluster
+from pykvd.server.forming.initial_cluster import new_cluster
 from pykvd.store.archive.objects import Archive
 from pykvd.store.mvcc.backend.environment import TABLES, Environment
 from tests.harness import wait_until

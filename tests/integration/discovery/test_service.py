@@ -18,7 +18,7 @@ from pykvd.cluster.discovery import service as discovery
 from pykvd.cluster.discovery.errors import DiscoveryError
 from pykvd.config.urls import URL, format_urls
 from pykvd.pb import rpc_pb2
-from pykvd.server.forming.bootstrap import BootstrapError
+from pykvd.server.forming.initial_cluster import BootstrapError
 from pykvd.store.datadir.known_cluster import DiscoveryReceipt
 from tests.harness import ETCD, PYKVD, Client, Kind, running, wait_until
 from tests.harness.certificates import CertificateAuthority

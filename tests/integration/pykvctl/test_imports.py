@@ -1,4 +1,4 @@
-"""What `pykvctl get` loads: scripts run it in loops, and most of its time goes into imports."""
+"""What commands load: scripts run them in loops, and most of a short run goes into imports."""
 
 import os
 import subprocess
@@ -77,3 +77,22 @@ def test_importing_client_loads_its_watch_and_error_modules_at_once_for_fork_saf
     """A program's threads must not be the first to import these: a fork could inherit the lock."""
     loaded = loaded_by("import sys; from pykvd import Client; print(*sys.modules)")
     assert {"pykvd.client.core.watch_multiplexer", "pykvd.common.etcd.errors"} <= loaded
+
+
+OFFLINE = """
+import io, sys
+from pykvctl.dispatch import run
+from pykvctl.terminal.streams import Streams
+output = io.BytesIO()
+assert run(["snapshot", *sys.argv[1:]], Streams(io.BytesIO(), output, output), {}) == 0
+print(*sys.modules)
+"""
+
+
+def test_snapshot_status_and_restore_load_no_running_member(tmp_path):
+    file = str(tmp_path / "snapshot.db")
+    with pykvd.serve() as server, server.client() as client:
+        client.maintenance.save_snapshot(file)
+    unused = {"asyncio", "ssl", "pykvd.raft.core", "pykvd.config.config", "pykvd.store.mvcc.store"}
+    assert loaded_by(OFFLINE, "restore", file, f"--data-dir={tmp_path / 'new'}") & unused == set()
+    assert loaded_by(OFFLINE, "status", file) & {*unused, "google.protobuf", "logging"} == set()

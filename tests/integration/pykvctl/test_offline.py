@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from pykvd.common.formats import STORE
-from pykvd.store.datadir.storage import APPLIED
+from pykvd.store.datadir.founding import APPLIED
 from pykvd.store.mvcc.backend.environment import Environment, latest
 from pykvd.store.mvcc.record import FRESH, MAIN_SHIFT, encode_key_value
 from pykvd.store.mvcc.tables import APPLIED_KEY

@@ -29,7 +29,7 @@ from pykvd.offline.verify import verify_snapshot
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.server.loop_transport import LoopTransport
 from pykvd.server.member import Server
-from pykvd.store.datadir.storage import CONF_STATE_KEY
+from pykvd.store.datadir.founding import CONF_STATE_KEY
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.integrity.page_format import pointers
 from pykvd.store.mvcc.integrity.verify import check_file

@@ -150,7 +150,9 @@ def test_dedup_auth_revision_and_wal_segment_counters_do_not_overflow_at_integer
 async def test_a_cluster_works_across_integer_limits_of_raft_indexes_and_terms(
     tmp_path, monkeypatch, limit
 ):
-    monkeypatch.setattr("pykvd.store.datadir.storage.BOOTSTRAP_ENTRY", (limit - 12, limit - 2))
+    for module in ("founding", "storage"):
+        name = f"pykvd.store.datadir.{module}.BOOTSTRAP_ENTRY"
+        monkeypatch.setattr(name, (limit - 12, limit - 2))
     async with together(tmp_path) as cluster:
         for node in map(cluster.node, cluster.servers):
             node.reads.queue._context = node.raft._raft.reads._last_round = limit - 3

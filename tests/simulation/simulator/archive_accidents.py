@@ -27,7 +27,7 @@ from pykvd.cluster.node.node import Node
 from pykvd.config.urls import parse_members
 from pykvd.offline.restore import restore as restore_file
 from pykvd.pb import rpc_pb2 as rpc
-from pykvd.server.forming.bootstrap import new_cluster
+from pykvd.server.forming.initial_cluster import new_cluster
 from pykvd.server.wiring import source_of
 from pykvd.store.apply import recoveries
 from pykvd.store.archive.objects import Archive

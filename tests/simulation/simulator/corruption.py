@@ -27,7 +27,8 @@ if TYPE_CHECKING:
     from pathlib import Path
     from random import Random
 
-    from pykvd.store.datadir.storage import Identity, Storage
+    from pykvd.store.datadir.founding import Identity
+    from pykvd.store.datadir.storage import Storage
     from tests.simulation.simulator.member import Process
 
 REFUSALS = (StorageMismatchError, StoreDamagedError, WalDamaged, WalNotFound)

@@ -11,7 +11,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol, cast
 
 from pykvd.common.histogram import Histogram
-from pykvd.store.datadir.storage import APPLIED, Storage, open_storage
+from pykvd.store.datadir.founding import APPLIED
+from pykvd.store.datadir.storage import Storage, open_storage
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.tables import APPLIED_KEY
 from pykvd.store.wal import WalError
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from pathlib import Path
     from random import Random
 
-    from pykvd.store.datadir.storage import Bootstrap
+    from pykvd.store.datadir.founding import Bootstrap
     from pykvd.store.wal import Record, Wal
     from tests.simulation.simulator.loop import ProcessLoop
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.cluster.autopilot.startup_policy import Serve, Stop
 from pykvd.server.forming.bootstrap import ask_others
-from pykvd.store.datadir.storage import Bootstrap, Identity
+from pykvd.store.datadir.founding import Bootstrap, Identity
 from tests.simulation.simulator.loop import ProcessLoop
 from tests.simulation.simulator.raft_checks import Violation
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from pykvd.common.etcd.errors import RpcError
 from pykvd.raft import EntryKind
-from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY
+from pykvd.store.datadir.founding import BOOTSTRAP_ENTRY
 from tests.simulation.simulator.host import Host
 from tests.simulation.simulator.raft_checks import Violation
 

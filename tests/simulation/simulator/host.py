@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping
 
     from pykvd.net.transport import UnaryHandler
-    from pykvd.store.datadir.storage import Bootstrap
+    from pykvd.store.datadir.founding import Bootstrap
     from tests.simulation.simulator.member import Process
     from tests.simulation.simulator.world import World
 

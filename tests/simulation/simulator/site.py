@@ -221,7 +221,7 @@ class Site:
             "pykvd.cluster.maintenance.autopilot.member_id": lambda *_: self.rng.getrandbits(63),
             "pykvd.server.forming.addresses.look_up": lambda _: {},
             "pykvd.cluster.discovery.survey.in_thread": at_once,
-            "pykvd.server.forming.peer_urls.in_thread": at_once,
+            "pykvd.server.forming.resolving.in_thread": at_once,
             "asyncio.to_thread": at_once,
         }
 

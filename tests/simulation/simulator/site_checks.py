@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from pykvd.cluster.node.node import Node
-    from pykvd.store.datadir.storage import Bootstrap
+    from pykvd.store.datadir.founding import Bootstrap
     from tests.simulation.simulator.site import Site
     from tests.simulation.simulator.site_machine import Machine, SiteDisk
 

@@ -22,7 +22,8 @@ from pykvd.common.steps import APPLY_SLICE_S
 from pykvd.config.urls import URL
 from pykvd.raft import InvariantError, Role
 from pykvd.server.forming.addresses import Addresses
-from pykvd.server.forming.bootstrap import BootstrapError, ForgottenError, bootstrap_member
+from pykvd.server.forming.bootstrap import ForgottenError, bootstrap_member
+from pykvd.server.forming.initial_cluster import BootstrapError
 from pykvd.server.running import node_config
 from pykvd.server.wiring import make_autopilot, make_monitor, make_split_brain_guard
 from pykvd.store.membership import Action, Member

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.common.formats import marker_key
 from pykvd.store.mvcc.gaps import Gap, Gaps
-from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE, parse
+from pykvd.store.mvcc.record import MAIN_SHIFT, TOMBSTONE
+from pykvd.store.mvcc.record_parsing import parse
 from tests.harness.ranges import in_range
 from tests.simulation.simulator.raft_checks import Violation
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from pykvd.cluster.node.config import NodeConfig
 from pykvd.raft import MessageKind
-from pykvd.store.datadir.storage import Bootstrap, Identity
+from pykvd.store.datadir.founding import Bootstrap, Identity
 from pykvd.store.membership import Member
 from tests.harness.excuses import skips
 from tests.simulation.simulator.administrator import Administrator

@@ -15,6 +15,9 @@ LAZY = [
     ("pykvd", "serve", "pykvd.embedded.background"),
     ("pykvd.client", "AsyncClient", "pykvd.client.aio.client"),
     ("pykvd.net.transport", "AsyncStream", "pykvd.net.transport.async_streams"),
+    ("pykvd.config", "Config", "pykvd.config.config"),
+    ("pykvd.raft", "RawNode", "pykvd.raft.raw_node"),
+    ("pykvd.store.wal", "Wal", "pykvd.store.wal.log"),
 ]
 
 

@@ -13,7 +13,7 @@ from pykvd.config import Config
 from pykvd.server.forming.bootstrap import directory_of
 from pykvd.server.forming.rejoining import set_aside
 from pykvd.store.datadir.directory import Directory
-from pykvd.store.datadir.storage import fill
+from pykvd.store.datadir.founding import fill
 from pykvd.store.wal import filesystem
 from tests.harness.server import PYKVD, Server
 from tests.harness.wait import wait_until

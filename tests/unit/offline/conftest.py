@@ -8,7 +8,7 @@ from struct import pack
 import pytest
 
 from pykvd.store.datadir.directory import Directory
-from pykvd.store.datadir.storage import Bootstrap, Identity, fill
+from pykvd.store.datadir.founding import Bootstrap, Identity, fill
 from pykvd.store.membership import Member
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.record import FRESH, LEASED, TOMBSTONE, encode_key_value, encode_tombstones

@@ -10,7 +10,7 @@ from pykvd.common.formats import BUMP_REVISION
 from pykvd.offline.restore import RestoreError, Target, UsageError, restore, snapshot_status
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.raft import ConfState
-from pykvd.store.datadir.storage import BOOTSTRAP_ENTRY, Bootstrap
+from pykvd.store.datadir.founding import BOOTSTRAP_ENTRY, Bootstrap
 from pykvd.store.mvcc.errors import CompactedError
 from pykvd.store.wal import Wal
 from tests.unit.offline.conftest import ALARM_ENTRY, LEASE_ENTRY, RECORDS, REVISION, Old

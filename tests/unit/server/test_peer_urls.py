@@ -5,8 +5,10 @@ import socket
 import pytest
 
 from pykvd.config.urls import URL, parse_members, parse_urls
-from pykvd.server.forming.bootstrap import BootstrapError, check_named, match_members
-from pykvd.server.forming.peer_urls import resolve, same_listeners
+from pykvd.server.forming.bootstrap import match_members
+from pykvd.server.forming.initial_cluster import BootstrapError, check_named
+from pykvd.server.forming.peer_urls import same_listeners
+from pykvd.server.forming.resolving import resolve
 from pykvd.store.membership import Member
 
 ADDRESSES = {
@@ -71,6 +73,6 @@ async def test_peer_url_resolution_is_retried_after_a_dns_failure(
         return answer
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
-    monkeypatch.setattr("pykvd.server.forming.peer_urls.RETRY", 0.001)
+    monkeypatch.setattr("pykvd.server.forming.resolving.RETRY", 0.001)
     urls = [URL.parse("http://late:1"), URL.parse("http://10.0.0.7:1")]
     assert same_listeners(urls[:1], urls[1:], await resolve(urls))

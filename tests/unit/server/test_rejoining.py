@@ -13,7 +13,7 @@ from pykvd.config import Config
 from pykvd.server.forming.bootstrap import directory_of
 from pykvd.server.forming.rejoining import set_aside, stay_out, was_set_aside
 from pykvd.store.datadir.directory import State, record_leaving
-from pykvd.store.datadir.storage import fill
+from pykvd.store.datadir.founding import fill
 from tests.harness.files import contents, swap_for_copy
 from tests.unit.store.datadir.directories import BOOTSTRAP
 

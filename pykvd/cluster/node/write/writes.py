@@ -19,7 +19,7 @@ from pykvd.raft import ConfChange, Entry, EntryKind
 from pykvd.store.apply.applier import Applier
 from pykvd.store.apply.commands import origin_of
 from pykvd.store.datadir.committer import Committer
-from pykvd.store.datadir.storage import CONF_STATE_KEY
+from pykvd.store.datadir.founding import CONF_STATE_KEY
 from pykvd.store.mvcc.tables import META_TABLE
 from pykvd.store.watch.hub import Hub
 

@@ -19,9 +19,10 @@ from pykvd.server.running import node_config
 from pykvd.server.wiring import make_space
 from pykvd.store.apply.commands import Command
 from pykvd.store.apply.validate import is_read_only
-from pykvd.store.datadir.storage import Bootstrap, Identity
+from pykvd.store.datadir.founding import Bootstrap, Identity
 from pykvd.store.membership import Member as Peer
-from pykvd.store.mvcc.record import TOMBSTONE, parse
+from pykvd.store.mvcc.record import TOMBSTONE
+from pykvd.store.mvcc.record_parsing import parse
 from tests.simulation.simulator.disk import Disk, DiskSpeed, SimulatedWalWriter
 from tests.simulation.simulator.loop import ProcessLoop
 from tests.simulation.simulator.world import MEMORY

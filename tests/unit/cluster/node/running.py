@@ -15,7 +15,8 @@ from pykvd.common.etcd.errors import RpcError
 from pykvd.common.histogram import Histogram
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.commands import REQUEST_TYPES
-from pykvd.store.datadir.storage import Bootstrap, Identity, open_storage
+from pykvd.store.datadir.founding import Bootstrap, Identity
+from pykvd.store.datadir.storage import open_storage
 from pykvd.store.membership import Member
 from pykvd.store.wal import Record, Wal, WalWriter
 

@@ -14,11 +14,12 @@ from pykvd.pb.kv_pb2 import Event, KeyValue
 from pykvd.pb.migration_pb2 import Changes, FillRequest
 from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.store.apply.commands import Command
-from pykvd.store.apply.migration import MIGRATION_FORMAT, MIGRATION_KEY
 from pykvd.store.auth.identity import ITSELF
 from pykvd.store.lessor import MAX_TTL
 from pykvd.store.mvcc.hash import hash_kv
-from pykvd.store.mvcc.record import TOMBSTONE, parse
+from pykvd.store.mvcc.record import TOMBSTONE
+from pykvd.store.mvcc.record_parsing import parse
+from pykvd.store.mvcc.tables import MIGRATION_FORMAT, MIGRATION_KEY
 from tests.unit.store.apply.machine import Machine, delete_op, put_op
 
 LEASE = 7

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pykvd.store.datadir.storage import Bootstrap, Identity, Storage, open_storage
+from pykvd.store.datadir.founding import Bootstrap, Identity
+from pykvd.store.datadir.storage import Storage, open_storage
 from pykvd.store.membership import Member
 
 if TYPE_CHECKING:

@@ -9,7 +9,8 @@ import pytest
 
 from pykvd.store.datadir import directory as module
 from pykvd.store.datadir.directory import Directory, State
-from pykvd.store.datadir.storage import Bootstrap, Identity, Storage, StorageMismatchError, fill
+from pykvd.store.datadir.founding import Bootstrap, Identity, fill
+from pykvd.store.datadir.storage import Storage, StorageMismatchError
 from pykvd.store.membership import Member
 from pykvd.store.wal import EntryRecord, HardState, Snapshot, Wal, WalDamaged
 from tests.unit.store.datadir.directories import BOOTSTRAP, MEMBER, closed, contents, opened

@@ -14,7 +14,8 @@ import pytest
 
 from pykvd.store.mvcc.backend.backend import Backend
 from pykvd.store.mvcc.backend.environment import Environment
-from pykvd.store.mvcc.record import MAIN_SHIFT, key_of, parse
+from pykvd.store.mvcc.record import MAIN_SHIFT, key_of
+from pykvd.store.mvcc.record_parsing import parse
 from tests.harness import wait_until
 from tests.unit.store.mvcc.disk import Disk, since
 

@@ -6,7 +6,7 @@ import pytest
 
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc import past_counts
-from pykvd.store.mvcc.record import parse
+from pykvd.store.mvcc.record_parsing import parse
 from tests.unit.store.mvcc.requests import check_range, take_all
 from tests.unit.store.mvcc.world import world
 

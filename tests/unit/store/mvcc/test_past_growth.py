@@ -8,7 +8,7 @@ import pytest
 from pykvd.common.version import build
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.past_counts import KEPT_BYTES
-from pykvd.store.mvcc.record import parse
+from pykvd.store.mvcc.record_parsing import parse
 from tests.harness.steps import count_steps
 from tests.unit.store.mvcc.churn import bytes_of
 from tests.unit.store.mvcc.disk import Disk, put_alone

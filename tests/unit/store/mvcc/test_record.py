@@ -8,6 +8,7 @@ from pykvd.common.etcd.protowire import read_varint, varint
 from pykvd.pb.kv_pb2 import Event, KeyValue
 from pykvd.pb.rpc_pb2 import RangeResponse
 from pykvd.store.mvcc import record
+from pykvd.store.mvcc.record_parsing import parse, without_value
 
 int64 = st.one_of(
     st.integers(-(1 << 63), (1 << 63) - 1),
@@ -43,9 +44,9 @@ def test_an_encoded_key_value_record_has_the_same_bytes_as_protobufs(
     assert record.body_of(framed) == kv.SerializeToString(deterministic=True)
     assert framed == RangeResponse(kvs=[kv]).SerializeToString(deterministic=True)
     assert record.key_of(framed) == key
-    assert record.parse(framed) == kv
+    assert parse(framed) == kv
     kv.ClearField("value")
-    assert record.parse(record.without_value(framed)) == kv
+    assert parse(without_value(framed)) == kv
     bare = record.encode_key(key, create, mod, version)
     assert bare == record.encode_key_value(key, create, mod, version, b"", 0)
 
@@ -53,7 +54,7 @@ def test_an_encoded_key_value_record_has_the_same_bytes_as_protobufs(
 @given(key=keys, mod=positive)
 def test_encoded_tombstones_and_delete_events_match_protobuf(key: bytes, mod: int) -> None:
     tombstone = record.encode_tombstones([key])[0]
-    assert record.parse(tombstone) == KeyValue(key=key)
+    assert parse(tombstone) == KeyValue(key=key)
     assert record.key_of(tombstone) == key
     event = Event(type=Event.DELETE, kv=KeyValue(key=key, mod_revision=mod))
     assert record.encode_delete_event(key, mod) == event.SerializeToString(deterministic=True)

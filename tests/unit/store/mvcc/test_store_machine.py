@@ -22,7 +22,8 @@ from hypothesis.stateful import (
 from pykvd.common.etcd.keyrange import FROM_KEY
 from pykvd.pb.rpc_pb2 import RangeRequest
 from pykvd.store.mvcc.errors import CompactedError, FutureRevisionError
-from pykvd.store.mvcc.record import MAIN_SHIFT, SUB_SHIFT, TOMBSTONE, parse
+from pykvd.store.mvcc.record import MAIN_SHIFT, SUB_SHIFT, TOMBSTONE
+from pykvd.store.mvcc.record_parsing import parse
 from tests.harness.models import model_settings
 from tests.unit.store.mvcc.disk import Disk, hash_after_loading, since
 from tests.unit.store.mvcc.model import Change, Model
