@@ -276,7 +276,7 @@ class Client:
         timeout = seconds(timeout_s)
         deadline = self.engine.deadline(timeout)
         start = self.engine.download(
-            method, request, timeout, self._only, seconds(reach_s), before=before
+            method, request, timeout, self._only, seconds(reach_s), before, large_messages=True
         )
         stream, data = self.run(start, deadline)
         try:

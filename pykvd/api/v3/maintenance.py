@@ -40,6 +40,9 @@ from pykvd.store.mvcc.errors import CORRUPT_TEXT
 
 #: etcd's size of a snapshot message, in bytes.
 SNAPSHOT_CHUNK = 32 * 1024
+#: The size for a client that sends LARGE_MESSAGES. Other clients may limit the wait for each
+#: message, which a large one would exceed on a slow link.
+LARGE_SNAPSHOT_CHUNK = 256 * 1024
 #: Bytes of a snapshot read from the store in one step.
 SNAPSHOT_READ = 1 << 20
 #: A snapshot download whose client has read nothing for this many seconds is aborted, but only
@@ -320,6 +323,7 @@ async def _send_file(
     loop = asyncio.get_running_loop()
     digest = sha256()
     remaining = size
+    chunk = LARGE_SNAPSHOT_CHUNK if methods.LARGE_MESSAGES in stream.metadata else SNAPSHOT_CHUNK
 
     def read(left: int) -> bytes:
         block = file.read(min(SNAPSHOT_READ, left))
@@ -334,8 +338,8 @@ async def _send_file(
             check()
             if remaining > len(block):
                 reading = loop.run_in_executor(None, read, remaining - len(block))
-            for start in range(0, len(block), SNAPSHOT_CHUNK):
-                blob = block[start : start + SNAPSHOT_CHUNK]
+            for start in range(0, len(block), chunk):
+                blob = block[start : start + chunk]
                 remaining -= len(blob)
                 stream.send_nowait(_snapshot_message(remaining, blob))
                 if stream.congested:

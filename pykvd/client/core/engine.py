@@ -28,7 +28,7 @@ from pykvd.client.runtime.nesting import depth
 from pykvd.client.runtime.threads import in_greenlet
 from pykvd.client.transport import CallError
 from pykvd.common import clocks
-from pykvd.common.etcd.methods import IDENTIFIED
+from pykvd.common.etcd.methods import IDENTIFIED, LARGE_MESSAGES
 from pykvd.common.status import DEADLINE, Code
 from pykvd.pb import rpc_pb2 as rpc
 
@@ -233,22 +233,26 @@ class Engine(PerProcess):
         only: str | None,
         reach: float | None = None,
         before: Callable[[str, Metadata, float], Plan[None]] | None = None,
+        *,
+        large_messages: bool = False,
     ) -> Plan[tuple[Stream | AsyncStream, bytes | None]]:
         """Open a server stream, and return it with its first message.
 
         Later messages come from `Receive`. `reach` bounds the search for a server, if a server may
         take longer for the first message. `before` precedes each attempt, and gets its endpoint,
-        its metadata and its seconds.
+        its metadata and its seconds. Ask for `large_messages` only if no timeout limits the wait
+        for a single message, which takes longer on a slow link.
         """
         deadline = self.deadline(timeout)
         search = deadline if reach is None else self.deadline(reach)
         data = arguments.message(request, self._max_request_bytes)
         attempts = Attempts(self, search, method, request, data, only=only)
+        extra = ((LARGE_MESSAGES, "true"),) if large_messages else ()
 
         def attempt(endpoint: str, metadata: Metadata) -> Plan[tuple[Any, bytes | None]]:
             if before:
                 yield from before(endpoint, metadata, self.left(attempts.until))
-            stream = yield Open(endpoint, method.path, attempts.until, metadata)
+            stream = yield Open(endpoint, method.path, attempts.until, metadata + extra)
             stream.send(data, last=True)
             until = attempts.until if reach is None else deadline
             return stream, (yield from _first(stream, until))

@@ -120,8 +120,15 @@ class Snapshot:
         self._freshness = Freshness(engine)
         request = rpc.SnapshotRequest()
         check = self._freshness.check
+        is_unlimited = timeout == MAX_SECONDS
         self._start = engine.download(
-            methods.SNAPSHOT, request, timeout, endpoint, reach, before=check
+            methods.SNAPSHOT,
+            request,
+            timeout,
+            endpoint,
+            reach,
+            check,
+            large_messages=is_unlimited,
         )
         self._stream: Stream | AsyncStream | None = None
         self.checksum = Checksum()

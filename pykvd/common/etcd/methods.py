@@ -98,6 +98,8 @@ DEFRAGMENT = Method(_maintenance("Defragment"), rpc.DefragmentRequest, rpc.Defra
 HASH = Method(_maintenance("Hash"), rpc.HashRequest, rpc.HashResponse, repeatable=True)
 HASH_KV = Method(_maintenance("HashKV"), rpc.HashKVRequest, rpc.HashKVResponse, repeatable=True)
 SNAPSHOT = Method(_maintenance("Snapshot"), rpc.SnapshotRequest, rpc.SnapshotResponse)
+#: The name of the metadata by which a client asks SNAPSHOT for larger messages than etcd's.
+LARGE_MESSAGES = "pykvd-large-messages"
 MOVE_LEADER = Method(_maintenance("MoveLeader"), rpc.MoveLeaderRequest, rpc.MoveLeaderResponse)
 DOWNGRADE = Method(_maintenance("Downgrade"), rpc.DowngradeRequest, rpc.DowngradeResponse)
 

@@ -49,6 +49,8 @@ _FAULT: Final = "the server broke a rule of HTTP/2"
 
 
 DEFAULT_LIMITS: Final = ClientLimits()
+#: The largest frame that a server may send. Large responses cost both sides less in fewer frames.
+_RECEIVED_FRAME_BYTES: Final = 64 << 10
 
 
 class ClientConnection:
@@ -341,7 +343,7 @@ class ClientConnection:
         while end - position >= frames.HEADER_BYTES:
             high, low, kind, flags, stream_id = frames.unpack_header(data, position)
             length = high << 8 | low
-            if length > frames.MIN_MAX_FRAME_SIZE:
+            if length > _RECEIVED_FRAME_BYTES:
                 # An HTTP/1.1 response or a TLS alert also looks like an oversized frame.
                 raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, f"frame of {length} bytes")
             start = position + frames.HEADER_BYTES
@@ -586,6 +588,7 @@ _HANDLERS: Final[dict[int, Callable[[ClientConnection, int, int, bytes], None]]]
 def _opening(limits: ClientLimits) -> bytes:
     settings = {
         frames.SETTINGS_ENABLE_PUSH: 0,
+        frames.SETTINGS_MAX_FRAME_SIZE: _RECEIVED_FRAME_BYTES,
         frames.SETTINGS_INITIAL_WINDOW_SIZE: limits.stream_window_bytes,
         frames.SETTINGS_MAX_HEADER_LIST_SIZE: limits.max_header_list_bytes,
     }

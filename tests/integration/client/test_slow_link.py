@@ -1,10 +1,12 @@
 """Slow is not dead: a connection or an attempt is kept until its replacement has answered."""
 
 import importlib.util
+import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from urllib.request import urlopen
 
 import pytest
 
@@ -397,3 +399,26 @@ def test_a_watch_is_confirmed_behind_another_watchs_long_message(server, make, d
             with client.watch("other"):
                 assert busy.get(timeout=TIMEOUT).value == value
     assert link.responses.bytes < 1.1 * MEGABYTE
+
+
+def test_snapshot_messages_are_large_only_if_no_timeout_limits_each_of_them(tmp_path):
+    """A large message could outlast, on a slow link, a timeout that etcd's messages meet."""
+    with running(PYKVD) as server, Client(server.endpoint, timeout=TIMEOUT) as client:
+        client.put("large", bytes(MEGABYTE))
+
+        def messages(**options):
+            sent = sent_snapshot_messages(server)
+            size = client.maintenance.save_snapshot(tmp_path / "saved.db", **options)
+            return size, sent_snapshot_messages(server) - sent
+
+        assert max(map(len, client.maintenance.snapshot())) == 32 << 10
+        size, count = messages(timeout=TIMEOUT)
+        assert count >= size / (32 << 10)
+        size, count = messages()
+        assert count <= size / (256 << 10) + 2
+
+
+def sent_snapshot_messages(server):
+    with urlopen(f"http://{server.endpoint}/metrics") as page:
+        found = re.search(rb'grpc_server_msg_sent_total{.*"Snapshot".*} (\d+)', page.read())
+    return int(found[1])
