@@ -7,7 +7,7 @@ from itertools import chain, islice
 import lmdb
 
 from pykvd.common.logs import get_logger
-from pykvd.store.mvcc.backend.backend import PAGE_FACTOR
+from pykvd.store.mvcc.backend.backend import PAGE_FACTOR, Backend
 from pykvd.store.mvcc.errors import CorruptStoreError
 from pykvd.store.mvcc.index import ids_of
 from pykvd.store.mvcc.record import MAIN_SHIFT
@@ -54,7 +54,7 @@ async def _measure(store: Store, ids: Iterable[int], enough: float = float("inf"
     size = 0
     while size < enough and (step := list(islice(remaining, STEP_RECORDS))):
         try:
-            size += store.backend.size_of(step).total + RECORD_FILE_BYTES * len(step)
+            size += _room(store.backend, step)
         except (CorruptStoreError, lmdb.Error) as error:
             _log.warn("cannot measure the history", error=str(error))
             return 0
@@ -62,3 +62,13 @@ async def _measure(store: Store, ids: Iterable[int], enough: float = float("inf"
         if store.index is not index or store.compact_revision != compacted:
             return 0
     return size
+
+
+def _room(backend: Backend, ids: list[int]) -> int:
+    """Return the bytes that records take in the file; one above half a page takes whole pages."""
+    page = backend.environment.page_size
+    together = backend.size_of(ids)
+    if together.largest + RECORD_FILE_BYTES <= page // 2:
+        return together.total + RECORD_FILE_BYTES * len(ids)
+    sizes = (backend.size_of([each]).total + RECORD_FILE_BYTES for each in ids)
+    return sum(size if size <= page // 2 else -(-size // page) * page for size in sizes)

@@ -16,7 +16,8 @@ from pykvd.cluster.space import admission, freeing
 from tests.harness import wait_until
 
 QUOTA = 4 << 20
-VALUE = os.urandom(50_000)
+#: A value that nearly fills its three pages.
+VALUE = os.urandom(48_000)
 DAY_NS = 86_400 * 10**9
 
 

@@ -188,6 +188,7 @@ class Environment:
         except BaseException:
             self._env.close()
             raise
+        self.page_size: int = self._env.stat()["psize"]
         self._scrub: Scrub | None = None
         #: A context manager to enter while reading the whole file; it turns the kernel's read-ahead
         #: on.
@@ -409,7 +410,7 @@ class Environment:
     def _rewrite(self, path: Path) -> None:
         """Copy record by record, so that those of older formats get their checksums."""
         sync = self._env.flags()["sync"]
-        with closing(Environment(path, sync=sync, page_size=self._env.stat()["psize"])) as copy:
+        with closing(Environment(path, sync=sync, page_size=self.page_size)) as copy:
             tables = {
                 (name, key): value for name in SMALL_TABLES for key, value in self.table(name)
             }
