@@ -13,7 +13,7 @@ try:
     from pydantic import TypeAdapter, ValidationError
     from pydantic_core import PydanticSerializationError, from_json, to_json
 
-    from pykvd.client.settings.fields import contents, fields_of
+    from pykvd.client.settings.fields import contents, fields_of, has_ambiguous_alias
 except ModuleNotFoundError as missing:
     raise ModuleNotFoundError(
         f"settings need pydantic, the extra `settings`: {missing}",
@@ -36,6 +36,9 @@ class SettingsModel(Generic[M]):
         self._fields = fields_of(kind)
         self.names = list(self._fields)
         self._adapter: TypeAdapter[M] = TypeAdapter(kind)
+        #: Whether a nested value may also name its fields by their aliases, as `put_json` does.
+        #: pydantic prefers an alias to a name, which is harmless unless the two can be confused.
+        self._takes_aliases = not has_ambiguous_alias(self._adapter.core_schema)
 
     def key(self, name: str) -> bytes:
         """The key of a field."""
@@ -82,7 +85,7 @@ class SettingsModel(Generic[M]):
     def _validated(self, inputs: Mapping[str, object]) -> M:
         try:
             data = to_json(self._by_alias(inputs))
-            return self._adapter.validate_json(data, by_alias=True, by_name=True)
+            return self._adapter.validate_json(data, by_alias=self._takes_aliases, by_name=True)
         except ValidationError as error:
             # Only the messages, because pydantic's own text quotes values, which may be secret.
             faults = [(self._by_name(each["loc"]), each["msg"]) for each in error.errors()]
@@ -92,7 +95,7 @@ class SettingsModel(Generic[M]):
         raise InvalidSettings(text, [place[0] for place, _ in faults if place])
 
     def _by_alias(self, inputs: Mapping[str, object]) -> dict[str, Any]:
-        """Key the inputs by their fields' aliases, as pydantic expects; an alias may be nested."""
+        """Key the inputs as the model expects them, by name or by alias; an alias may be nested."""
         moved: dict[str, Any] = {}
         for name, value in inputs.items():
             *parents, last = self._fields[name].path
@@ -105,9 +108,11 @@ class SettingsModel(Generic[M]):
     def _by_name(self, location: Sequence[str | int]) -> list[str]:
         """Replace the alias at the start of an error's location by the name of its field."""
         steps = [*map(str, location)]
-        for name, field in self._fields.items():
-            if tuple(steps[: len(field.path)]) == field.path:
-                return [name, *steps[len(field.path) :]]
+        paths = [(name, field.path) for name, field in self._fields.items()]
+        paths += [(name, path) for name, field in self._fields.items() for path in field.aliases]
+        for name, path in paths:
+            if tuple(steps[: len(path)]) == path:
+                return [name, *steps[len(path) :]]
         return steps
 
     # From fields to keys
@@ -173,7 +178,9 @@ class SettingsModel(Generic[M]):
             return False
         try:
             direct = self._by_alias({**inputs, name: given})
-            made = self._adapter.validate_python(direct, strict=False, by_alias=True, by_name=True)
+            made = self._adapter.validate_python(
+                direct, strict=False, by_alias=self._takes_aliases, by_name=True
+            )
         except Exception:  # noqa: BLE001 - a validator of the program may raise anything
             return False
-        return contents(read) == contents(getattr(made, name))
+        return contents(read, given) == contents(getattr(made, name), given)

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
+from uuid import UUID, uuid4
 
 import pydantic
 import pytest
@@ -315,3 +316,71 @@ def test_fields_with_an_alias_work_in_put_json_and_in_base_settings(client, name
         assert dict(env.value) == {"rate": 5, "host": "a", "port": 1, "pool": Pool(maxSize=60)}
         with pytest.raises(InvalidSettings, match="/rate': Input should be"):
             env.update(rate="fast")
+
+
+class SharedAlias(pydantic.BaseModel):
+    first: int = pydantic.Field(0, validation_alias=pydantic.AliasChoices("BOTH", "FIRST"))
+    second: int = pydantic.Field(0, validation_alias=pydantic.AliasChoices("BOTH", "SECOND"))
+
+
+class Renamed(pydantic.BaseModel):
+    first: int = pydantic.Field(0, alias="second")
+    second: int = pydantic.Field(0, alias="third")
+
+
+@pydantic.dataclasses.dataclass
+class RenamedDataclass:
+    first: int = pydantic.Field(0, validation_alias=pydantic.AliasChoices("x", "second"))
+    second: int = 0
+
+
+class CheckedByName(pydantic.BaseModel, alias_generator=str.upper, populate_by_name=True):
+    first: int = 0
+    second: int = 0
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def both_are_there(cls, data):
+        return {"first": data["first"], "second": data["second"]}
+
+
+class OwnInit(SharedAlias):
+    def __init__(self, **data):
+        super().__init__(**data)
+
+
+@pytest.mark.parametrize("model", [SharedAlias, Renamed, RenamedDataclass, CheckedByName, OwnInit])
+def test_each_field_with_an_alias_reads_the_key_of_its_own_name(client, name, model):
+    client.put_many({f"{name}first": "1", f"{name}second": "2"})
+    with client.settings(name, model) as settings:
+        assert (settings.value.first, settings.value.second) == (1, 2)
+
+
+def test_a_nested_field_is_not_read_by_an_alias_that_is_another_fields_name(client, name):
+    model = pydantic.create_model("Outer", inner=(list[Renamed], []))
+    client.put(f"{name}inner", '[{"first": 1, "second": 2}]')
+    with client.settings(name, model) as settings:
+        assert dict(settings.value.inner[0]) == {"first": 1, "second": 2}
+
+
+class Route(pydantic.BaseModel):
+    path: str
+    id: UUID = pydantic.Field(default_factory=uuid4)
+
+
+@dataclass
+class PlainRoute:
+    path: str
+    id: UUID = field(default_factory=uuid4)
+
+
+@pytest.mark.parametrize("route", [Route, PlainRoute])
+def test_update_takes_a_nested_dict_that_leaves_a_field_to_its_factory(client, name, route):
+    model = pydantic.create_model("Routes", main=(route | None, None), others=(list[route], []))
+    with client.settings(name, model) as settings:
+        settings.update(main={"path": "/"}, others=[{"path": "/a"}, {"path": "/b", "id": uuid4()}])
+        assert [each.path for each in (settings.value.main, *settings.value.others)] == [
+            "/",
+            "/a",
+            "/b",
+        ]
