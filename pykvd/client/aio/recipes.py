@@ -463,7 +463,7 @@ class Barrier:
         await use.run(use.recipe.hold())
 
     async def release(self) -> None:
-        """Open the barrier."""
+        """Open the barrier; raises NameConflict if its key has a value."""
         use = self._new_acquisition()
         await use.end(use.recipe.release())
 

@@ -66,19 +66,27 @@ class Barrier:
 
     def _reopen(self, timeout: float) -> Plan[None]:
         if self._made:
-            draft = Draft().when(create_revision(self._name) == self._made).then(delete(self._name))
-            yield from commit(self._engine, draft, timeout, guarded=True)
+            yield from commit(self._engine, self._opening(self._made), timeout, guarded=True)
             self._made = 0
 
     def release(self) -> Plan[None]:
-        """Open the barrier."""
+        """Open the barrier; raises NameConflict if its key has a value."""
         found = only((yield from read(self._engine, range_request(self._name))))
-        if found is not None:
-            # Delete only the key that was just read: a delayed copy of this request must not open a
-            # barrier that was closed again.
-            same = create_revision(self._name) == found.create_revision
-            draft = Draft().when(same).then(delete(self._name))
-            yield from commit(self._engine, draft, guarded=True)
+        if found is not None and not found.value:
+            draft = self._opening(found.create_revision)
+            if (yield from commit(self._engine, draft, guarded=True)).succeeded:
+                return
+            found = only((yield from read(self._engine, range_request(self._name))))
+        if found is not None and found.value:
+            raise errors.NameConflict(f"{quoted(self._name)} has a value, so it is no barrier")
+
+    def _opening(self, created: int) -> Draft:
+        """Delete the key that the revision `created` has made, unless it has got a value.
+
+        A delayed copy of this request must not open a barrier that was closed again.
+        """
+        is_barrier = (create_revision(self._name) == created, value(self._name) == b"")
+        return Draft().when(*is_barrier).then(delete(self._name))
 
     def wait(self, deadline: float | None) -> Plan[None]:
         """Wait until the barrier is open; raises TimeoutError at the deadline."""

@@ -460,7 +460,7 @@ class Barrier:
         use.run(use.recipe.hold())
 
     def release(self) -> None:
-        """Open the barrier."""
+        """Open the barrier; raises NameConflict if its key has a value."""
         use = self._new_acquisition()
         use.end(use.recipe.release())
 

@@ -79,7 +79,7 @@ def expected(what, use, place):
         ({"semaphore"}, {"leader"}, "warning"),
         ({"double"}, {"lock", "election", "leader"}, "warning"),
         ({"double"}, {"double"}, "TooManyClients"),
-        (KEYS, {"barrier"}, "intended"),
+        (KEYS, {"barrier"}, "NameConflict"),
         (KEYS, {"register"}, "intended"),
         ({"barrier"}, {"barrier", "register"}, "intended"),
     ]:
