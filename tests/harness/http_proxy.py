@@ -21,7 +21,7 @@ FAULTS = {
 
 
 class HttpProxy:
-    """`fault` is a key of FAULTS, for new tunnels; a reply that contains `loses` cuts one."""
+    """`fault` is a key of FAULTS, for new tunnels; the next reply with `loses` cuts one."""
 
     def __init__(self, port: int) -> None:
         self.address = ""
@@ -55,6 +55,7 @@ class HttpProxy:
 
     def _unless_lost(self, data: bytes) -> bytes:
         if self.loses and self.loses in data:
+            self.loses = b""
             raise ConnectionError
         return data
 

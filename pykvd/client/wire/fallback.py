@@ -1,4 +1,4 @@
-"""A transport that goes through the HTTP proxy, or directly where that fails.
+"""A transport that goes through the HTTP proxy, or directly if that has never worked.
 
 A health check finds a route that works before a request is sent, so no request is sent twice.
 """
@@ -21,6 +21,9 @@ class FallbackTransport:
     It keeps a route until a call gets no response. `open_proxied` may raise ValueError. A probe
     takes at most `dial_s` seconds. `objection` is a reason to try the direct route first, or empty.
     `warn` is told why the direct route is taken.
+
+    The transports of one client share `proxy_has_worked`. Once it is set, a failure of the proxy is
+    no reason to connect directly, because the same address may then be another cluster.
     """
 
     def __init__(
@@ -30,6 +33,7 @@ class FallbackTransport:
         dial_s: float,
         objection: str,
         warn: Callable[[str], None],
+        proxy_has_worked: threading.Event,
     ) -> None:
         self._direct = direct
         self._open_proxied = open_proxied
@@ -39,7 +43,7 @@ class FallbackTransport:
         self._proxied: Transport | None = None
         self._chosen: Transport | None = None
         self._choosing = threading.Lock()
-        self._proxy_has_worked = False
+        self._proxy_has_worked = proxy_has_worked
         self._closed = False
 
     def unary(self, path: str, request: bytes, deadline: float, metadata: Metadata) -> bytes:
@@ -88,9 +92,9 @@ class FallbackTransport:
             route = self._chosen = self._find(deadline)
             if route is not self._direct:
                 self._objection = ""
-                self._proxy_has_worked = True
+                self._proxy_has_worked.set()
             # The direct route works and the HTTP proxy never has, so drop the proxy's transport.
-            elif self._proxied and not self._proxy_has_worked:
+            elif self._proxied and not self._proxy_has_worked.is_set():
                 # Close the proxy's transport, or grpcio would keep dialling.
                 self._proxied.close()
                 self._proxied = None
@@ -104,6 +108,8 @@ class FallbackTransport:
 
     def _find(self, deadline: float) -> Transport:
         order = ["direct", "proxy"] if self._objection else ["proxy", "direct"]
+        if self._proxy_has_worked.is_set() and not self._objection:
+            order = ["proxy"]
         failures: dict[str, CallError] = {}
         while order:
             name = order.pop(0)
@@ -124,12 +130,13 @@ class FallbackTransport:
                 if "proxy" in failures:
                     self._objection = failures["proxy"].message
                 return route
-        direct = failures["direct"]
-        proxy = failures["proxy"]
         late = clocks.monotonic() >= deadline - TIMER_SLACK_S
         code = Code.DEADLINE_EXCEEDED if late else Code.UNAVAILABLE
-        text = f"{direct.message}; through HTTPS_PROXY: {proxy.message}"
-        raise CallError(code, text, sent=False, absent=direct.absent and proxy.absent)
+        text = f"through HTTPS_PROXY: {failures['proxy'].message}"
+        if "direct" in failures:
+            text = f"{failures['direct'].message}; {text}"
+        absent = all(each.absent for each in failures.values())
+        raise CallError(code, text, sent=False, absent=absent)
 
     def _through_proxy(self) -> Transport:
         try:

@@ -6,6 +6,7 @@ import itertools
 import os
 import re
 import sys
+import threading
 from functools import cache, partial
 from typing import TYPE_CHECKING
 
@@ -44,6 +45,7 @@ class Router:
         self._environ = {} if mode == "never" else environ
         self._warn = warn
         self._warnings = itertools.count()
+        self._proxy_has_worked = threading.Event()
 
     def routes(self, endpoint: Endpoint) -> list[str]:
         """Return the routes to try in order: the proxy's URL, and "" for a direct connection.
@@ -73,7 +75,9 @@ class Router:
         unsafe = _inherits_grpcio(os.getpid()) or in_greenlet()
         objection = "grpcio is not safe after a fork or in a greenlet" if unsafe else ""
         dial_s = in_seconds((times or Times()).dial)
-        return FallbackTransport(direct, proxied, dial_s, objection, self._warn_once)
+        return FallbackTransport(
+            direct, proxied, dial_s, objection, self._warn_once, self._proxy_has_worked
+        )
 
     def _warn_once(self, reason: str) -> None:
         if next(self._warnings) == 0:

@@ -12,7 +12,7 @@ import pytest
 from pykvctl.connection.endpoints import parse_endpoint
 from pykvctl.connection.metrics import read_metrics
 from pykvctl.options.global_flags import from_flags
-from pykvd.client import TLS, AsyncClient, Client, Times, Unavailable
+from pykvd.client import TLS, AsyncClient, Client, Times, Unavailable, errors
 from pykvd.client.wire.endpoint import Endpoint
 from pykvd.client.wire.grpcio import GrpcioTransport
 from pykvd.client.wire.proxy import Router, proxy_for
@@ -206,11 +206,14 @@ def test_the_client_falls_back_to_a_direct_connection_when_the_http_proxy_fails(
 
 
 @ours
-def test_a_watch_reconnects_directly_when_the_http_proxy_fails(proxy, near, server):
+def test_a_client_waits_for_a_proxy_that_has_worked_and_does_not_go_direct(proxy, near, server):
     with Client(near, timeout=30) as client, client.watch("moved") as watch:
         proxy.fault = "503"
         proxy.cut()
+        with pytest.raises(errors.EtcdError, match="through HTTPS_PROXY"):
+            client.put("moved", "directly", timeout=1)
         pykvctl(server.endpoint, "put moved v")
+        proxy.fault = None
         assert watch.get(30).value == b"v"
 
 
@@ -287,8 +290,10 @@ def test_the_client_returns_to_the_proxy_when_the_direct_route_fails(proxy):
 def test_a_retried_put_whose_response_the_http_proxy_lost_is_applied_only_once(proxy, near):
     with Client(near, timeout=30) as client:
         client.put("once", "the first value")
-        proxy.fault, proxy.loses = "503", b"the first value"
+        proxy.loses = b"the first value"
+        tunnels = len(proxy.targets)
         assert client.put("once", "v", prev_kv=True).previous.version == 1
+        assert len(proxy.targets) > tunnels
         assert client.get("once").version == 2
 
 
