@@ -18,8 +18,7 @@ from pykvctl.options.new_member import ALONE, new_member
 from pykvctl.session import Session
 from pykvctl.terminal.fancy import progress_of_bytes
 from pykvctl.terminal.interrupts import interruptible, run_interruptibly
-from pykvd.common.etcd.keyrange import prefix_end
-from pykvd.common.etcd.methods import RANGE, STATUS
+from pykvd.common.etcd.methods import STATUS
 from pykvd.common.etcd.quota import SHORT
 from pykvd.common.files import durable
 from pykvd.common.files.oserrors import opening
@@ -31,8 +30,6 @@ if TYPE_CHECKING:
     from pykvd.client import AsyncClient
 
 _CALLER = "pykvctl/commands/migrate_from.py"
-#: The prefix of the v3 keys in which pykvd stores the data of etcd's v2 API.
-_V2_PREFIX = b"/_etcd/v2/"
 #: gRPC's largest message size. The destination enforces its own, lower request limit.
 _REQUEST_BYTES = (1 << 31) - 1
 #: pykvd's data file is up to this many times as large as etcd's for the same data
@@ -87,11 +84,11 @@ def migrate_from(
     # Raises for --proxy=always, which must be refused before anything is restored.
     source.direct_urls()
     with interruptible():
-        if not skip_v2 and _has_v2_keys(session, source, source_flags):
+        if not skip_v2 and _is_etcd_with_v2(session, source, source_flags):
             raise CommandError(
-                "the source has keys of the v2 API, which neither its snapshots nor its watches "
+                "the source serves the v2 API, whose keys neither its snapshots nor its watches "
                 "contain\nway out: move with a pause (`pykvctl snapshot restore --from-data-dir`), "
-                "or leave them behind with --skip-v2"
+                "or if you need no v2 keys, add --skip-v2"
             )
         if data_dir:
             member = {name: str(value) for name, value in flags.items() if "source" not in name}
@@ -104,15 +101,16 @@ def migrate_from(
             raise KeyboardInterrupt
 
 
-def _has_v2_keys(session: Session, source: Client, flags: GlobalFlags) -> bool:
-    """Whether the source is an etcd whose v2 API has keys, or asks for a login."""
+def _is_etcd_with_v2(session: Session, source: Client, flags: GlobalFlags) -> bool:
+    """Whether the source is an etcd that serves the v2 API; pykvd's v2 keys are v3 keys.
+
+    An empty listing proves nothing, because listings hide keys such as `/_name`.
+    """
     for endpoint in source.endpoints:
         status, text = http_get(endpoint, flags, session.timeout_s, "/v2/keys/")
         with suppress(ValueError, KeyError, TypeError):
-            response = json.loads(text)
-            if response["errorCode"] if status == 401 else "nodes" in response["node"]:
-                own = rpc.RangeRequest(key=_V2_PREFIX, range_end=prefix_end(_V2_PREFIX), limit=1)
-                return not source.unary(RANGE, own, session.timeout_s).count
+            if json.loads(text)["errorCode" if status == 401 else "node"]:
+                return '"pykvd"' not in http_get(endpoint, flags, session.timeout_s, "/version")[1]
     return False
 
 

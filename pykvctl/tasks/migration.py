@@ -156,27 +156,33 @@ class Migration:
                 return await self._destination()
             await check_distinct(self.source, self.copy)
             destination = await self._destination()
-            await self._check_unused()
+            await self._check_unused(destination)
         except _TRANSIENT:
             return None
         return destination
 
-    async def _check_unused(self) -> None:
-        """Refuse a destination with leases that the source lacks, since clients may hold them.
+    async def _check_unused(self, destination: Destination) -> None:
+        """Refuse a running destination with leases that clients may hold there.
 
         This is for a destination that keeps no record of whether clients have moved there: etcd,
         or a pykvd that was not being filled.
 
-        A lease whose holder has moved there
-        expires at the source, and looks like one that has ended while this command did not run.
+        A lease whose holder has moved there expires at the source, and copying that would delete
+        the holder's locks. pykvd ends the migration at that holder's next renewal, so only leases
+        that have expired already count. etcd notices nothing, so all of its leases count.
         """
         if MIGRATION_NOTICE in (await self.copy.maintenance.status()).errors:
             return
-        unlisted = set(await self.copy.leases()) - set(await self.source.leases())
-        if ended := unlisted - (await granted_ttls(self.source, unlisted)).keys():
-            names = some_of(f"{each:x}" for each in sorted(ended))
+        leases = set(await self.copy.leases())
+        problem = "runs already and has leases"
+        if isinstance(destination, FilledDestination):
+            leases -= set(await self.source.leases())
+            leases -= (await granted_ttls(self.source, leases)).keys()
+            problem = "has leases that the source lacks"
+        if leases:
+            names = some_of(f"{each:x}" for each in sorted(leases))
             raise CommandError(
-                f"the destination has leases that the source lacks ({names}), and clients may hold "
+                f"the destination {problem} ({names}), and clients may hold "
                 "them there. Nothing was changed\n"
                 "way out: if the clients have moved, nothing is left to do. If it is not a copy of "
                 "the source, check the addresses. If it is a copy that no client has used, stop "

@@ -223,9 +223,10 @@ def test_finishing_a_migration_to_etcd_fails_rather_than_revoke_a_lease_gone_fro
 ):
     with moving(PYKVD, ETCD) as move:
         lease = hold_and_move(move)
+        assert move.run("--finish") == 1  # the lease would end at the source while it runs
         move.old.existing_lease(lease).revoke()
         assert move.run("--finish") == 1
-        assert f"the destination has leases that the source lacks ({lease:x})" in move.printed
+        assert f"the destination runs already and has leases (7, {lease:x})" in move.printed
         assert move.new.get("lock")
 
         # The advice for a destination that no client has used.

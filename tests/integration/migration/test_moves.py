@@ -125,11 +125,11 @@ def test_migration_accepts_a_fully_compacted_source_unless_uncopied_revisions_we
 
 
 @pytest.mark.etcd
-def test_migrating_a_source_with_v2_keys_is_refused_without_skip_v2() -> None:
+def test_migrating_an_etcd_with_only_hidden_v2_keys_is_refused_without_skip_v2() -> None:
     with moving(ETCD, PYKVD, "--enable-v2") as move:
-        call(move.source, "PUT", "keys/service?value=up")
+        call(move.source, "PUT", "keys/_hidden?value=up")
         assert move.run(f"--data-dir={move.destination.data}") == 1
-        assert "the source has keys of the v2 API" in move.printed
+        assert "the source serves the v2 API" in move.printed
         assert not move.destination.data.exists()
         move.begin("--skip-v2")
 
