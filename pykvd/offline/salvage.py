@@ -19,9 +19,11 @@ from pykvd.common.files.oserrors import reason
 from pykvd.common.formats import NewerFormatError
 from pykvd.common.gotext.quoting import quote
 from pykvd.offline.convert import appearing
+from pykvd.offline.new_root import enable_auth
 from pykvd.offline.snapshot_file import RestoreError, parts_of
 from pykvd.offline.store_check import parse_strictly
 from pykvd.raft import ConfState
+from pykvd.store.auth.store import ENABLED
 from pykvd.store.datadir.founding import APPLIED, BOOTSTRAP_ENTRY, CONF_STATE_KEY
 from pykvd.store.etcdfiles.database import is_etcd
 from pykvd.store.mvcc.backend.environment import Environment
@@ -68,7 +70,10 @@ class Salvaged:
 
 
 def salvage(source: Path, target: Path) -> Salvaged:
-    """Write the snapshot `target` from a data file or snapshot of pykvd. Raises RestoreError."""
+    """Write the snapshot `target` from a data file or snapshot of pykvd. Raises RestoreError.
+
+    If the users are lost and auth may have been on, root's new password is in `<target>.password`.
+    """
     if os.path.lexists(target):
         raise RestoreError(f"{target} exists")
     try:
@@ -82,7 +87,7 @@ def salvage(source: Path, target: Path) -> Salvaged:
                 closing(sqlite3.connect(part.with_name("pairs.sqlite"))) as pairs,
                 closing(Environment(part.parent, sync=False, page_size=remains.page_size)) as store,
             ):
-                return _Salvage(remains, pairs, store).run()
+                return _Salvage(remains, pairs, store).run(Path(f"{target}.password"))
     except StoreDamagedError as error:
         raise RestoreError(f"nothing can be read from {source}: {error.reason}") from None
     except OSError as error:
@@ -109,7 +114,7 @@ class _Salvage:
         self._result = Salvaged()
         self._lose = self._result.losses.append
 
-    def run(self) -> Salvaged:
+    def run(self, password_file: Path) -> Salvaged:
         self._pairs.executescript(
             "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF;"
             "CREATE TABLE pairs (key BLOB PRIMARY KEY, id BLOB, record BLOB)"
@@ -117,6 +122,7 @@ class _Salvage:
         if self._remains.may_be_older:
             self._lose("the head of the file is damaged: the last commit may be missing")
         self._write_tables()
+        self._write_auth(password_file)
         self._pairs.executemany(_KEEP_NEWEST, self._rows())
         self._write_records()
         digest = self._meta.get(DIGEST_KEY, b"")
@@ -145,13 +151,24 @@ class _Salvage:
         }
         if LEASE_TABLE not in tables:
             self._lose(f"the leases are lost: keys that had one get {SHORT_TTL} s")
+        self._write(kept)
+
+    def _write_auth(self, password_file: Path) -> None:
+        tables = self._remains.tables
+        # Keep all users and roles or none: a part of them could lock everyone out, or let the
+        # wrong user in.
         if all(name in tables for name in _AUTH_TABLES):
-            kept |= {name: tables[name] for name in _AUTH_TABLES}
+            self._write({name: tables[name] for name in _AUTH_TABLES})
+        elif AUTH_TABLE in tables and ENABLED not in tables[AUTH_TABLE]:
+            self._lose("users and roles are lost; auth was off, and stays off")
         else:
-            # Keep all users and roles or none: a part of them could lock everyone out, or let the
-            # wrong user in.
-            self._lose("users and roles are lost: AUTHENTICATION IS OFF in the snapshot")
-        entries = {(name, key): value for name in kept for key, value in kept[name].items()}
+            enable_auth(self._store, password_file)
+            self._lose(
+                f"users and roles are lost; auth is on, and root's password is in {password_file}"
+            )
+
+    def _write(self, tables: dict[str, dict[bytes, bytes]]) -> None:
+        entries = {(name, key): value for name in tables for key, value in tables[name].items()}
         self._store.write([], [], entries)
 
     def _rows(self) -> Iterator[tuple[bytes, bytes, bytes | None]]:

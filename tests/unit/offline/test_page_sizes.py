@@ -97,7 +97,7 @@ def test_a_damaged_store_with_another_page_size_can_be_salvaged(
     if len(zeroed) < 2:
         assert ["the last commit may be missing" in each for each in losses] == [True] * len(zeroed)
     else:
-        assert any("AUTHENTICATION IS OFF" in each for each in losses)
+        assert any("users and roles are lost; auth is on" in each for each in losses)
         assert any("between revision 1 and the last may be lost" in each for each in losses)
 
 
