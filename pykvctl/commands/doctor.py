@@ -4,13 +4,13 @@ import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from pykvctl.errors import BadArgumentsError, ExitCode, ReportedError
+from pykvctl.errors import BadArgumentsError, CommandError, ExitCode, ReportedError
 from pykvctl.options.command import command, flag
 from pykvctl.session import Session
 from pykvctl.tasks.examination import Examination
 from pykvctl.terminal.fancy import present
 from pykvctl.terminal.hints import hint_about
-from pykvd.common.flags.values import DURATION, LIST
+from pykvd.common.flags.values import DURATION, LIST, STRING
 from pykvd.common.gotext.durations import SECOND
 from pykvd.common.gotext.quoting import quote, visible
 from pykvd.doctor.checks import CHECKS
@@ -50,7 +50,8 @@ STATUSES = {Severity.WARNING: ExitCode.ERROR, Severity.CRITICAL: ExitCode.BAD_CO
     default=[],
     help="Check whose warnings do not count for the exit status; repeatable",
 )
-def doctor(session: Session, args: list[str], window: int, accept: list[str]) -> None:
+@flag("--look-up", type=STRING, default="", help="Print the name behind a code in the metrics")
+def doctor(session: Session, args: list[str], window: int, accept: list[str], look_up: str) -> None:
     """Examine all members and print the verdict."""
     if args:
         raise BadArgumentsError("doctor command accepts no arguments")
@@ -61,7 +62,11 @@ def doctor(session: Session, args: list[str], window: int, accept: list[str]) ->
         if name not in checks:
             raise BadArgumentsError(f"--accept: {quote(name)} is none of {', '.join(checks)}")
     examination = Examination(session.anonymous_client, session.flags, window_s=window / SECOND)
-    verdict = judge(examination.collect(session.credentials))
+    facts = examination.collect(session.credentials)
+    if look_up:
+        _print_name(session, look_up, examination.names)
+        return
+    verdict = judge(facts)
     present(
         session,
         lines=lambda: ("\t".join(row).rstrip() for _, row in _rows(verdict, verdict.summary)),
@@ -72,6 +77,15 @@ def doctor(session: Session, args: list[str], window: int, accept: list[str]) ->
     warned = {check for check, finding in verdict.findings if finding.severity == Severity.WARNING}
     if verdict.status == Severity.CRITICAL or warned.difference(accept):
         raise ReportedError(STATUSES[verdict.status])
+
+
+def _print_name(session: Session, code: str, names: dict[str, str]) -> None:
+    if code not in names:
+        raise CommandError(
+            f"no member has told a name for {quote(code)}: log in as root; codes change with "
+            "root's password"
+        )
+    session.printer.report([visible(names[code])], {"code": code, "name": names[code]})
 
 
 def _rows(verdict: Verdict, summary: str) -> Iterator[tuple[Severity, tuple[str, str, str, str]]]:

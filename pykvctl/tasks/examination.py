@@ -23,6 +23,7 @@ from pykvd.common.etcd.methods import (
     AUTH_STATUS,
     AUTHENTICATE,
     MEMBER_LIST,
+    OVERVIEW_CODES,
     OVERVIEW_TOP,
     QUOTA_LIST,
     RANGE,
@@ -32,6 +33,7 @@ from pykvd.common.etcd.methods import (
     Resp,
 )
 from pykvd.common.gotext.durations import SECOND
+from pykvd.common.private_labels import CODE_START, private_labels, replace_private
 from pykvd.common.sockets.resolving import blames_dns
 from pykvd.doctor.checks.clients import USAGE_REQUESTS, is_busy
 from pykvd.doctor.facts import Facts, MemberFacts, member_id, with_peers
@@ -45,6 +47,7 @@ PARALLEL = 16
 #: Seconds between the two scrapes of a server that keeps no history of its metrics.
 WATCH_S = 1.0
 TOP = Method(OVERVIEW_TOP, pb.TopRequest, pb.TopResponse, repeatable=True)
+CODES = Method(OVERVIEW_CODES, pb.CodesRequest, pb.CodesResponse, repeatable=True)
 
 
 def _names_proxies(listed: list[rpc.Member]) -> bool:
@@ -67,6 +70,8 @@ class Examination:
         self._timeout_s = flags.dial_timeout / SECOND
         self._token = token
         self._obstacle = ""
+        #: The names behind the codes in the members' metrics, as far as the user may see them.
+        self.names: dict[str, str] = {}
 
     def collect(self, credentials: tuple[str, str] | None = None) -> Facts:
         """Ask the client's endpoints, then the other members that they list."""
@@ -173,8 +178,9 @@ class Examination:
         health = read_health(endpoint, self._flags, self._timeout_s)
         before = time.time()
         text = fetch_metrics(endpoint, self._flags, self._timeout_s)
-        metrics = Samples(text)
         scraped = (before, time.time())
+        self._look_up_codes(endpoint, text)
+        metrics = Samples(self._with_names(text))
         windows = self._windows(endpoint, text) if metrics else []
         own = member_id(metrics.label("etcd_server_id", "server_id"))
         member = rpc.Member(ID=status.header.member_id if status else own, name=endpoint.text)
@@ -182,6 +188,15 @@ class Examination:
         if metrics.each("pykvd_version"):
             facts = replace(facts, listeners=read_listeners(endpoint, self._flags, self._timeout_s))
         return facts if facts.answers else replace(facts, error=error)
+
+    def _look_up_codes(self, endpoint: Endpoint, scrape: str) -> None:
+        if any(value.startswith(CODE_START) for _, value in private_labels(scrape)):
+            with suppress(RequestError):
+                known = self._ask(endpoint, CODES, pb.CodesRequest()).codes
+                self.names.update({each.code: each.name for each in known})
+
+    def _with_names(self, scrape: str) -> str:
+        return replace_private(scrape, lambda code: self.names.get(code, code))
 
     def _windows(self, endpoint: Endpoint, scrape: str) -> list[Window]:
         """Return how an endpoint's metrics have changed recently, from its metrics history.
@@ -194,7 +209,7 @@ class Examination:
             time.sleep(WATCH_S)
             newer = fetch_metrics(endpoint, self._flags, self._timeout_s)
             snapshots = [(0.0, newer), (time.monotonic() - started, scrape)]
-        return windows_of(snapshots)
+        return windows_of([(age, self._with_names(text)) for age, text in snapshots])
 
     def _complete(self, member: rpc.Member, asked: list[MemberFacts]) -> MemberFacts:
         """Collect a member's facts, from an endpoint already asked or its advertised URLs."""

@@ -195,7 +195,8 @@ class Facts:
     endpoint. `proxies` has the given endpoints that are gRPC proxies, which appear in no other
     field. `usage` has the requests of one second, grouped by "client" and by "user", if they were
     sampled. `may_read` says whether the user who gets the diagnosis may read all keys with a given
-    prefix; the diagnosis names only such prefixes.
+    prefix; the diagnosis names only such prefixes. `client_name` gives the name of a client's
+    certificate as that user may see it.
     """
 
     members: Sequence[MemberFacts]
@@ -210,6 +211,7 @@ class Facts:
     window_s: float = WINDOW_S
     proxies: Sequence[MemberFacts] = ()
     may_read: Callable[[bytes], bool] = lambda _prefix: True
+    client_name: Callable[[str], str] = str
 
     @property
     def answering(self) -> list[MemberFacts]:

@@ -150,6 +150,26 @@ class Name(_message.Message):
     leased: bool
     def __init__(self, path: _Optional[bytes] = ..., keys: _Optional[int] = ..., mod_revision: _Optional[int] = ..., leased: _Optional[bool] = ...) -> None: ...
 
+class CodesRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class CodesResponse(_message.Message):
+    __slots__ = ("header", "codes")
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    CODES_FIELD_NUMBER: _ClassVar[int]
+    header: _rpc_pb2.ResponseHeader
+    codes: _containers.RepeatedCompositeFieldContainer[NameCode]
+    def __init__(self, header: _Optional[_Union[_rpc_pb2.ResponseHeader, _Mapping]] = ..., codes: _Optional[_Iterable[_Union[NameCode, _Mapping]]] = ...) -> None: ...
+
+class NameCode(_message.Message):
+    __slots__ = ("code", "name")
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    code: str
+    name: str
+    def __init__(self, code: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
+
 class MembersRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

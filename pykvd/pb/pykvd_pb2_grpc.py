@@ -182,6 +182,11 @@ class OverviewStub:
                 request_serializer=pykvd__pb2.SlowRequestsRequest.SerializeToString,
                 response_deserializer=pykvd__pb2.SlowRequestsResponse.FromString,
                 _registered_method=True)
+        self.Codes = channel.unary_unary(
+                '/pykvdpb.Overview/Codes',
+                request_serializer=pykvd__pb2.CodesRequest.SerializeToString,
+                response_deserializer=pykvd__pb2.CodesResponse.FromString,
+                _registered_method=True)
         self.MoveLeader = channel.unary_unary(
                 '/pykvdpb.Overview/MoveLeader',
                 request_serializer=rpc__pb2.MoveLeaderRequest.SerializeToString,
@@ -228,6 +233,13 @@ class OverviewServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Codes(self, request, context):
+        """Codes tells which names stand behind the codes in the metrics of the member that is called.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def MoveLeader(self, request, context):
         """MoveLeader is Maintenance.MoveLeader for every member: one that does not lead passes it on.
         """
@@ -262,6 +274,11 @@ def add_OverviewServicer_to_server(servicer, server):
                     servicer.Slow,
                     request_deserializer=pykvd__pb2.SlowRequestsRequest.FromString,
                     response_serializer=pykvd__pb2.SlowRequestsResponse.SerializeToString,
+            ),
+            'Codes': grpc.unary_unary_rpc_method_handler(
+                    servicer.Codes,
+                    request_deserializer=pykvd__pb2.CodesRequest.FromString,
+                    response_serializer=pykvd__pb2.CodesResponse.SerializeToString,
             ),
             'MoveLeader': grpc.unary_unary_rpc_method_handler(
                     servicer.MoveLeader,

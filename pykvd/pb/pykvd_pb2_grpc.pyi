@@ -60,6 +60,7 @@ class OverviewStub:
     Log: grpc.UnaryUnaryMultiCallable[pykvd_pb2.LogRequest, pykvd_pb2.LogResponse]
     Top: grpc.UnaryUnaryMultiCallable[pykvd_pb2.TopRequest, pykvd_pb2.TopResponse]
     Slow: grpc.UnaryUnaryMultiCallable[pykvd_pb2.SlowRequestsRequest, pykvd_pb2.SlowRequestsResponse]
+    Codes: grpc.UnaryUnaryMultiCallable[pykvd_pb2.CodesRequest, pykvd_pb2.CodesResponse]
     MoveLeader: grpc.UnaryUnaryMultiCallable[rpc_pb2.MoveLeaderRequest, rpc_pb2.MoveLeaderResponse]
 
 class _AsyncOverviewStub(OverviewStub):
@@ -68,6 +69,7 @@ class _AsyncOverviewStub(OverviewStub):
     Log: grpc.aio.UnaryUnaryMultiCallable[pykvd_pb2.LogRequest, pykvd_pb2.LogResponse]  # type: ignore[assignment]
     Top: grpc.aio.UnaryUnaryMultiCallable[pykvd_pb2.TopRequest, pykvd_pb2.TopResponse]  # type: ignore[assignment]
     Slow: grpc.aio.UnaryUnaryMultiCallable[pykvd_pb2.SlowRequestsRequest, pykvd_pb2.SlowRequestsResponse]  # type: ignore[assignment]
+    Codes: grpc.aio.UnaryUnaryMultiCallable[pykvd_pb2.CodesRequest, pykvd_pb2.CodesResponse]  # type: ignore[assignment]
     MoveLeader: grpc.aio.UnaryUnaryMultiCallable[rpc_pb2.MoveLeaderRequest, rpc_pb2.MoveLeaderResponse]  # type: ignore[assignment]
 
 class OverviewServicer:
@@ -76,6 +78,7 @@ class OverviewServicer:
     def Log(self, request: pykvd_pb2.LogRequest, context: Any) -> pykvd_pb2.LogResponse | Awaitable[pykvd_pb2.LogResponse]: ...
     def Top(self, request: pykvd_pb2.TopRequest, context: Any) -> pykvd_pb2.TopResponse | Awaitable[pykvd_pb2.TopResponse]: ...
     def Slow(self, request: pykvd_pb2.SlowRequestsRequest, context: Any) -> pykvd_pb2.SlowRequestsResponse | Awaitable[pykvd_pb2.SlowRequestsResponse]: ...
+    def Codes(self, request: pykvd_pb2.CodesRequest, context: Any) -> pykvd_pb2.CodesResponse | Awaitable[pykvd_pb2.CodesResponse]: ...
     def MoveLeader(self, request: rpc_pb2.MoveLeaderRequest, context: Any) -> rpc_pb2.MoveLeaderResponse | Awaitable[rpc_pb2.MoveLeaderResponse]: ...
 
 def add_OverviewServicer_to_server(

@@ -83,6 +83,7 @@ _SERVICES: Final = {
         "overview/members": "Members",
         "overview/recent": "Recent",
         "overview/log": "Log",
+        "overview/codes": "Codes",
         "overview/top": "Top",
         "overview/slow": "Slow",
         "overview/transfer-leadership": "MoveLeader",

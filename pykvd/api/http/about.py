@@ -56,14 +56,14 @@ def version(_exchange: Exchange) -> Response:
     return _json(versions)
 
 
-def metrics(render: Callable[[], bytes]) -> Handler:
+def metrics(render: Callable[[Exchange], bytes]) -> Handler:
     """Return the handler of `/metrics`, which compresses if the client accepts that.
 
     Any HTTP method is allowed, as in etcd.
     """
 
     def handle(exchange: Exchange) -> None:
-        body = render()
+        body = render(exchange)
         headers: Headers = (("Content-Type", CONTENT_TYPE), ("Vary", "Accept-Encoding"))
         if takes_gzip(exchange.head.headers.get("accept-encoding", "")):
             body = gzip.compress(body, _GZIP_LEVEL, mtime=0)

@@ -7,7 +7,7 @@ import json
 import time
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from pykvd.api.http.health import health_report
@@ -17,6 +17,7 @@ from pykvd.api.v3.overview import EXAMINE, MEMBER_TIMEOUT_S, STATUS
 from pykvd.common import clocks
 from pykvd.common.etcd.errors import Code, RpcError
 from pykvd.common.etcd.keyrange import prefix_end
+from pykvd.common.private_labels import code_of, replace_private
 from pykvd.common.sockets.dialling import accepts_connections
 from pykvd.common.status import NO_ANSWER
 from pykvd.config.urls import parse_urls
@@ -120,6 +121,17 @@ class Doctor:
             needs_certificate=config.client_cert_auth or bool(config.trusted_ca_file),
         )
 
+    def metrics(self, exchange: Exchange) -> bytes:
+        """Return the text of `/metrics`, with codes for the names that the caller may not see."""
+        return replace_private(self._metrics.render().decode(), self._shown_to(exchange)).encode()
+
+    def _shown_to(self, exchange: Exchange) -> Callable[[str], str]:
+        """Return the function that gives the value of a private label as the caller may see it."""
+        auth = self._applier.auth
+        if not auth.enabled or self._passes(exchange, self._access.require_admin):
+            return str
+        return cache(partial(code_of, auth.shared_secret()))
+
     def history(self, exchange: Exchange) -> Response:
         """Return the snapshots of metrics that cover the last `?window=` seconds."""
         try:
@@ -128,13 +140,15 @@ class Doctor:
             window_s = 0.0
         if not 0 < window_s <= WINDOW_S:
             return text_response(400, f"window must be above 0 and at most {WINDOW_S:g} seconds\n")
-        return _json(self._metrics.history.snapshots(window_s))
+        shown = self._shown_to(exchange)
+        snapshots = self._metrics.history.snapshots(window_s)
+        return _json([(age, replace_private(text, shown)) for age, text in snapshots])
 
     async def answer(self, exchange: Exchange) -> Response:
         """Serve `/doctor`, the cluster's diagnosis; anonymous callers get one from public data.
 
         Public data is what `/health`, `/metrics` and `/doctor/listeners` show. The diagnosis names
-        only key prefixes that the caller may read.
+        only key prefixes that the caller may read, and clients only to root.
         """
         if exchange.head.method != "GET":
             return method_not_allowed("GET")
@@ -142,7 +156,9 @@ class Doctor:
             facts = await self._all(is_root=self._passes(exchange, self._access.require_admin))
         else:
             facts = await self._public()
-        return _json(judge(replace(facts, may_read=partial(self._may_read, exchange))).value())
+        may_read = partial(self._may_read, exchange)
+        facts = replace(facts, may_read=may_read, client_name=self._shown_to(exchange))
+        return _json(judge(facts).value())
 
     def _may_read(self, exchange: Exchange, prefix: bytes) -> bool:
         token = exchange.head.headers.get("authorization")

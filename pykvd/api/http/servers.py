@@ -78,10 +78,10 @@ class HttpServers:
         )
         warning = node.event_log.warning
         watching = health_routes(checks, metrics.health, warning)
-        watching["/metrics"] = about.metrics(metrics.render)
-        routes = watching | {"/version": about.get_only(about.version)}
         access = Access(applier, node.committer, node.audit)
         self.doctor = Doctor(local, applier, peers, access, config, checks, metrics, warning)
+        watching["/metrics"] = about.metrics(self.doctor.metrics)
+        routes = watching | {"/version": about.get_only(about.version)}
         if not config.discovery_only:
             routes["/doctor"] = async_handler(self.doctor.answer)
             routes["/doctor/listeners"] = about.get_only(self.doctor.listeners)

@@ -34,6 +34,7 @@ CHECKS = 3
 LEARNER_UNARY = frozenset(
     {
         methods.STATUS.path,
+        methods.OVERVIEW_CODES,
         methods.OVERVIEW_LOG,
         methods.OVERVIEW_MEMBERS,
         methods.OVERVIEW_RECENT,

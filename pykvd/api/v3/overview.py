@@ -1,7 +1,9 @@
 """The Overview service: members' status and event logs, recent statistics, leader transfer."""
 
 import asyncio
+import json
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from pykvd.api.v3.access import Access
@@ -15,12 +17,15 @@ from pykvd.cluster.node.observation.statistics_history import STEP_S, Load, Stat
 from pykvd.cluster.node.peers import Peers
 from pykvd.common.etcd import methods
 from pykvd.common.etcd.errors import Failure, RpcError
+from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.common.levels import HIGHEST
+from pykvd.common.private_labels import code_of, prefix_of, private_labels
 from pykvd.common.version import VERSION, build
 from pykvd.net.transport import Call, UnaryHandler
 from pykvd.pb import pykvd_pb2 as pb
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.store.apply.applier import Applier
+from pykvd.store.auth.store import Grants
 from pykvd.store.membership import Member
 
 #: The peer call that asks a member for its status.
@@ -77,6 +82,7 @@ class OverviewService:
             methods.OVERVIEW_MEMBERS: self.members,
             methods.OVERVIEW_RECENT: self.recent,
             methods.OVERVIEW_LOG: self.log,
+            methods.OVERVIEW_CODES: self.codes,
             methods.OVERVIEW_MOVE_LEADER: self.move_leader,
         }
 
@@ -152,6 +158,30 @@ class OverviewService:
         for line in said.lines:
             response.lines.add(time_ns=line.time_ns, member=member.id, name=name, text=line.text)
 
+    def codes(self, call: Call, _payload: bytes) -> None:
+        """Return the names behind the codes in this member's metrics that the caller may see."""
+        self._access.require_user(call, "codes")
+
+        async def work() -> None:
+            metrics = ""
+            # A member without listeners has no metrics.
+            with suppress(RpcError):
+                metrics = json.loads(await self._peers.respond(EXAMINE, b""))["metrics"]
+            caller = self._access.require_user(call, "codes")
+            grants = self._applier.auth.grants_of(caller) if caller else None
+            secret = self._applier.auth.shared_secret()
+            response = pb.CodesResponse()
+            for label, name in sorted(private_labels(metrics)):
+                if (
+                    grants is None
+                    or grants.is_root
+                    or (label == "prefix" and _may_read(grants, name))
+                ):
+                    response.codes.add(code=code_of(secret, name), name=name)
+            call.reply(self._applier.present_header() + response.SerializeToString())
+
+        self._tasks.run_while_wanted(call, work())
+
     def move_leader(self, call: Call, payload: bytes) -> None:
         """Transfer leadership, through the leader if that is another member."""
         decode(rpc.MoveLeaderRequest, payload)
@@ -197,3 +227,8 @@ def _message(load: Load) -> pb.Load:
         median_us=round(load.median * 1e6),
         slowest_us=round(load.slowest * 1e6),
     )
+
+
+def _may_read(grants: Grants, label: str) -> bool:
+    prefix = prefix_of(label)
+    return grants.read.covers(prefix or b"\0", prefix_end(prefix))

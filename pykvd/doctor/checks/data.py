@@ -1,6 +1,5 @@
 """Checks of the stored data: whether there is room, it is intact, and it can be restored."""
 
-import re
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import product
@@ -8,7 +7,7 @@ from math import inf
 
 from pykvd.common.etcd.quota import FULL, ROOM, writable_size
 from pykvd.common.gotext.numbers import human_bytes
-from pykvd.common.gotext.quoting import unquote
+from pykvd.common.private_labels import prefix_of
 from pykvd.doctor.checks.machines import CLOCK_S
 from pykvd.doctor.facts import Facts, MemberFacts
 from pykvd.doctor.findings import DAY_S, Finding, Severity, lately, names, span
@@ -207,7 +206,7 @@ def prefixes(facts: Facts) -> Iterator[Finding]:
             state = "is full" if shares[unit] >= FULL else "is nearly full"
         if not (state and each["enforced"]):
             continue
-        if facts.may_read(_prefix_of(prefix)):
+        if facts.may_read(prefix_of(prefix)):
             show = human_bytes if unit == "bytes" else str
             use = f"{unit} {show(int(each[f'used_{unit}']))} of {show(int(each[f'max_{unit}']))}"
             yield Finding(Severity.WARNING, f'the quota of "{prefix}" {state}: {use}', advice)
@@ -216,11 +215,6 @@ def prefixes(facts: Facts) -> Iterator[Finding]:
     for state in sorted(hidden):
         advice = "as root, `pykvctl quota list` names it"
         yield Finding(Severity.WARNING, f"the quota of a prefix {state}", advice)
-
-
-def _prefix_of(label: str) -> bytes:
-    """Decode a key prefix from a metric's label, where it is Go-quoted and then escaped again."""
-    return unquote(re.sub(r"\\(.)", r"\1", label).encode())
 
 
 def compaction(facts: Facts) -> Iterator[Finding]:

@@ -121,6 +121,15 @@ class AuthStore:
         """
         return self._password_revisions.get(name, self._loaded_revision)
 
+    def shared_secret(self) -> bytes:
+        """Return bytes that all members have and no client can read: a password's salted hash.
+
+        The password is root's, or else that of the first user who has one. Without any such user
+        the result is empty.
+        """
+        names = sorted(self.users, key=lambda name: (name != ROOT, name))
+        return next(filter(None, (self.users[name].password for name in names)), b"")
+
     def check_user(self, caller: Identity | None) -> None:
         """Raise unless the caller's user exists; a certificate or JWT may name a deleted user."""
         if caller is None:

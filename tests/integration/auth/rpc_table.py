@@ -204,6 +204,9 @@ ROWS = [
         pykvd_pb2.MembersResponse,
         expected=None,
     ),
+    made(
+        "/pykvdpb.Overview/Codes", pykvd_pb2.CodesRequest(), pykvd_pb2.CodesResponse, expected=None
+    ),
     made("/pykvdpb.Overview/Log", pykvd_pb2.LogRequest(), pykvd_pb2.LogResponse, expected=None),
     made(
         "/pykvdpb.Overview/Recent",

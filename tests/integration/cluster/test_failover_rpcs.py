@@ -26,7 +26,7 @@ READS = """
     Maintenance/Status Maintenance/Defragment Maintenance/Hash Maintenance/HashKV
     Maintenance/Snapshot Auth/AuthDisable Auth/AuthStatus Auth/UserList Auth/RoleList
     Timeline/RevisionAt Timeline/Times Timeline/History Timeline/Deleted Tree/Names Quotas/List
-    Overview/Members Overview/Log Overview/Recent Overview/Top Overview/Slow
+    Overview/Members Overview/Log Overview/Recent Overview/Top Overview/Slow Overview/Codes
 """
 #: These would disturb the others, so their requests in `ROWS` are refused, as without a fault.
 REFUSED = {

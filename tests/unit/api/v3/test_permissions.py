@@ -93,7 +93,7 @@ FOR_USERS = [
     *calls("Lease", "LeaseTimeToLive LeaseKeepAlive LeaseRevoke", ID=9),
     *calls("Cluster", "MemberList"),
     *calls("Maintenance", "Status Alarm"),
-    *calls("Overview", "Members Log Recent"),
+    *calls("Overview", "Members Log Recent Codes"),
     *calls("Timeline", "Times"),
     *calls("Timeline", "RevisionAt", time_ns=1 << 62),
     *calls("Quotas", "List"),
