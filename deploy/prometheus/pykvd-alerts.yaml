@@ -153,6 +153,14 @@ groups:
           summary: "Auth is still off in {{ $labels.job }}."
           description: Applications get no access or root's. Restore the backup if these hosts replace others; otherwise run pykvctl auth init.
 
+      - alert: PykvdV2Unprotected
+        expr: max by (job) (pykvd_v2_unprotected) > 0
+        labels: { severity: warning }
+        annotations:
+          check: setup
+          summary: "v2 auth is on and v3 auth is off in {{ $labels.job }}."
+          description: Any v3 client can read and change the v2 keys. Give your v3 clients users, and run pykvctl auth init.
+
       - alert: PykvdNoSyncs
         expr: pykvd_unsafe_no_fsync > 0
         labels: { severity: warning }

@@ -172,7 +172,7 @@ def restore(
 
             alone = _is_alone(target)
             fill_from_member(
-                snapshot, from_wal_dir, store, progress, report, skip_v2=skip_v2, alone=alone
+                snapshot, from_wal_dir, store, progress, report, warn, skip_v2=skip_v2, alone=alone
             )
             check_store(store)
         else:

@@ -1,22 +1,29 @@
 """Fills a new store from a database of etcd, or from the directory of a stopped etcd."""
 
+from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 from pykvd.common.files import layout
 from pykvd.common.files.oserrors import opening
+from pykvd.offline.new_root import enable_auth
 from pykvd.offline.reporting import Progress, RestoreReport
 from pykvd.offline.snapshot_file import (
     RestoreError,
     opened_etcd,
 )
-from pykvd.offline.v2_import import V2ImportError, import_v2
+from pykvd.offline.v2_import import V2Counts, V2ImportError, import_v2
+from pykvd.store.auth.store import ENABLED
 from pykvd.store.datadir.founding import APPLIED
 from pykvd.store.etcdfiles.conversion import fill_store
 from pykvd.store.etcdfiles.database import EtcdDatabase
 from pykvd.store.etcdfiles.log import LogError, LogTail, read_tail
 from pykvd.store.etcdfiles.replay import replay
-from pykvd.store.mvcc.tables import APPLIED_KEY, META_TABLE
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.tables import APPLIED_KEY, AUTH_TABLE, META_TABLE
 
+#: The file, in the current directory, for root's password if a conversion turns v3 auth on.
+_PASSWORD_FILE = "v3-root.password"  # noqa: S105 - a file's name
 _WAY_OUT = (
     "way out: use the data directory of another member, or only what the database holds: "
     "`pykvctl snapshot restore {database} --skip-hash-check`"
@@ -35,6 +42,7 @@ def fill_from_member(
     directory: Path,
     progress: Progress,
     report: RestoreReport,
+    warn: Callable[[str], object],
     *,
     skip_v2: bool = False,
     alone: bool = True,
@@ -43,7 +51,8 @@ def fill_from_member(
 
     Entries that the member did not know were committed are applied too: another member may have
     acknowledged them. v2 keys are converted unless `skip_v2`; `alone` says that the new cluster has
-    one member. Raises RestoreError, OSError.
+    one member. If etcd had only v2 auth, v3 auth is turned on, and `warn` gets a text that says so.
+    Raises RestoreError, OSError.
     """
     snap = data_dir / "member" / "snap"
     wal = wal_dir or data_dir / "member" / "wal"
@@ -76,13 +85,13 @@ def fill_from_member(
         changes=changes,
         not_known_to_be_committed=tail.last - max(tail.commit, tail.start),
     )
-    if not skip_v2:
-        _add_v2(snap, wal, tail, directory, report, alone=alone)
+    if not skip_v2 and _add_v2(snap, wal, tail, directory, report, alone=alone).auth_is_on:
+        _protect_v2(directory, warn, alone=alone)
 
 
 def _add_v2(
     snap: Path, wal: Path, tail: LogTail, directory: Path, report: RestoreReport, *, alone: bool
-) -> None:
+) -> V2Counts:
     try:
         counts = import_v2(snap, wal, tail, directory, alone=alone)
     except V2ImportError as error:
@@ -92,6 +101,23 @@ def _add_v2(
         ) from None
     if any(counts):
         report("converted the v2 data: start the server with --enable-v2", **counts._asdict())
+    return counts
+
+
+def _protect_v2(directory: Path, warn: Callable[[str], object], *, alone: bool) -> None:
+    """Turn v3 auth on if it is off, because the v2 keys and users are v3 keys now."""
+    file = Path(_PASSWORD_FILE).absolute()
+    with closing(Environment(directory)) as store:
+        if dict(store.table(AUTH_TABLE)).get(ENABLED) == b"1":
+            return
+        enable_auth(store, file)
+    text = (
+        "etcd had only v2 auth, which protects nothing here without v3 auth. So v3 auth is on now, "
+        f"and v3 clients must log in; root's password is in {file}"
+    )
+    if not alone:
+        text += ". Copy that file into the current directory of each other member's restore"
+    warn(text)
 
 
 def index_of(database: EtcdDatabase) -> int:

@@ -15,6 +15,7 @@ from pykvd.api.v2.nodes import Expiry, Fields, Node, to_bytes
 from pykvd.common.etcd.keyrange import prefix_end
 from pykvd.offline.v2_replay import AUTH, KEYS, V2Replay
 from pykvd.pb.etcd_files_pb2 import V2Request
+from pykvd.store.auth.v2_auth import V2_ENABLED
 from pykvd.store.etcdfiles.log import LogError, LogTail
 from pykvd.store.etcdfiles.replay import editing
 from pykvd.store.etcdfiles.v2_log import read_v2
@@ -26,10 +27,11 @@ class V2ImportError(Exception):
 
 
 class V2Counts(NamedTuple):
-    """How many keys, users and roles of etcd's v2 store were converted."""
+    """How many keys, users and roles of etcd's v2 store were converted, and whether it had auth."""
 
     keys: int
     users_and_roles: int
+    auth_is_on: bool
 
 
 def import_v2(snap: Path, wal: Path, tail: LogTail, store: Path, *, alone: bool) -> V2Counts:
@@ -58,7 +60,7 @@ def import_v2(snap: Path, wal: Path, tail: LogTail, store: Path, *, alone: bool)
         )
     if nodes or auth:
         _write(store, nodes, auth | dict(_events(replay)), now)
-    return V2Counts(len(nodes), sum(key != records.AUTH + b"enabled" for key in auth))
+    return V2Counts(len(nodes), sum(key != V2_ENABLED for key in auth), V2_ENABLED in auth)
 
 
 def _write(directory: Path, nodes: list[Node], others: dict[bytes, bytes], now: float) -> None:

@@ -34,7 +34,9 @@ from pykvd.server.storage_report import report_opened
 from pykvd.server.unattended import Unattended, UnattendedTasks
 from pykvd.server.wiring import make_split_brain_guard
 from pykvd.store.auth.options import InvalidAuthOptionsError, make_tokens
+from pykvd.store.auth.v2_auth import V2_UNPROTECTED, is_v2_unprotected
 from pykvd.store.datadir.storage import Storage, open_storage, reading
+from pykvd.store.membership import cluster_id
 
 # HTTP, TLS and the peer network are imported where they are used: a server without them starts
 # sooner.
@@ -168,6 +170,8 @@ class RunningMember:
         else:
             await maintenance.resume()
         await self._listen_to_clients(node, maintenance)
+        if is_v2_unprotected(node.store, node.applier.auth):
+            _log.warn(V2_UNPROTECTED)
         _log.info("enabled capabilities for version", cluster_version=API_VERSION[:3])
         _log.info("ready to serve client requests")
 
@@ -211,14 +215,21 @@ class RunningMember:
             check_free((*config.listen_peer_urls, *config.listen_client_urls))
         dialler = self._tls and self._tls.dialler
         member = self.directory.member
-        bootstrap = await bootstrap_member(
-            config, dialler, self._answering, self._note_wait, member
-        )
-        if archive and bootstrap and len(bootstrap.members) == 1:
-            from pykvd.server.forming.lost_data import check_archive  # noqa: PLC0415
 
-            await check_archive(archive, bootstrap, config, self._note_wait)
-            self._note_wait("its start")
+        async def check_founding(cluster_ids: set[int]) -> None:
+            if archive:
+                from pykvd.server.forming.lost_data import check_archive  # noqa: PLC0415
+
+                await check_archive(archive, cluster_ids, config, self._note_wait)
+                self._note_wait("its start")
+
+        bootstrap = await bootstrap_member(
+            config, dialler, self._answering, self._note_wait, member, check_founding
+        )
+        if bootstrap and len(bootstrap.members) == 1:
+            await check_founding(
+                {bootstrap.identity.cluster_id, cluster_id([bootstrap.identity.member_id])}
+            )
         pinned_paths.verify(member.parent)
 
         def failed(error: BaseException) -> None:

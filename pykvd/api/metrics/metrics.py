@@ -137,6 +137,7 @@ class Metrics:
         yield from settings.families(
             self._config, applier.tokens, own_files, has_auth=applier.auth.enabled
         )
+        yield settings.v2_unprotected(applier)
         yield settings.differing_keys(self._key_comparison.differs)
         yield from process.resources(self._config, self._memory())
         yield from process.families(self.worker_pids)

@@ -6,7 +6,9 @@ from pykvd.common.exposition import Family, gauge, gauges, labels
 from pykvd.config import Config
 from pykvd.config.catalog import OPTIONS
 from pykvd.net.tls.loaded import LoadedFile
+from pykvd.store.apply.applier import Applier
 from pykvd.store.auth.tokens import Tokens
+from pykvd.store.auth.v2_auth import is_v2_unprotected
 
 #: The flags that all members should share; otherwise the cluster behaves differently from one
 #: member or leader to the next. Metrics need no login, so no path, URL or secret belongs here.
@@ -51,6 +53,15 @@ def families(
         "pykvd_setup_unfinished",
         "Whether it was set up by pykvctl init, and auth is still off.",
         int(is_of_init and not has_auth),
+    )
+
+
+def v2_unprotected(applier: Applier) -> Family:
+    """Return the metric that shows whether v2 auth is on without v3 auth."""
+    return gauge(
+        "pykvd_v2_unprotected",
+        "Whether v2 auth is on while v3 auth is off, so that any v3 client reaches the v2 keys.",
+        int(is_v2_unprotected(applier.store, applier.auth)),
     )
 
 

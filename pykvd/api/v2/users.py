@@ -42,6 +42,10 @@ if TYPE_CHECKING:
     Page = Callable[[Exchange, str], Awaitable[tuple[int, object]]]
 
 REFUSED = PageError(401, "Insufficient credentials")
+NEEDS_V3_AUTH = (
+    "auth: without v3 auth, any v3 client could read and change the v2 keys; run `pykvctl auth "
+    "init` first, and repeat this request with the login of v3's root"
+)
 NOT_V3_ROOT = (
     "Insufficient credentials: v3 auth is on; log in as a v3 user with the root role, who can also "
     "enable v2 auth, and then grant keys to v2 users or to the role guest"
@@ -209,6 +213,8 @@ class Users:
         if wanted:
             if not self._user(ROOT):
                 raise PageError(409, "auth: No root user available, please create one")
+            if not self._store.needs_v3_root:
+                raise PageError(409, NEEDS_V3_AUTH)
             if not self._role(GUEST):
                 await self._save(f"roles/{GUEST}", GUEST_ROLE)
         await self._save("enabled", wanted)

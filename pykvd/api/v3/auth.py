@@ -28,6 +28,7 @@ from pykvd.store.apply.commands import REQUEST_TYPES, Command
 from pykvd.store.auth.identity import SERVER
 from pykvd.store.auth.store import NO_PASSWORD, ROOT
 from pykvd.store.auth.tokens import make_prefix
+from pykvd.store.auth.v2_auth import V2_ENABLED, is_v2_auth_on
 
 R = TypeVar("R", bound=Message)
 #: A function that builds a list response from user or role names.
@@ -43,10 +44,14 @@ _EMPTY_LOGIN = (
     "pykvd: authentication failed, the user has an empty password; an administrator can set one "
     "with `pykvctl user passwd NAME`"
 )
-#: The Auth methods that change users, roles or settings; all need the root role.
+_V2_AUTH_IS_ON = (
+    "pykvd: v2 auth is on, and protects nothing without v3 auth. Disable v2 auth first: "
+    "`DELETE /v2/auth/enable` as v2's root, or if no member serves v2, "
+    f"`pykvctl del {V2_ENABLED.decode()}`"
+)
+#: The Auth methods that are proposed as they arrive; all need the root role.
 CHANGES = {
     "AuthEnable": Command.AUTH_ENABLE,
-    "AuthDisable": Command.AUTH_DISABLE,
     "UserDelete": Command.USER_DELETE,
     "UserGrantRole": Command.USER_GRANT_ROLE,
     "UserRevokeRole": Command.USER_REVOKE_ROLE,
@@ -86,6 +91,7 @@ class AuthService:
         """The service's methods by path."""
         methods: dict[str, UnaryHandler] = {
             "Authenticate": self.authenticate,
+            "AuthDisable": self.disable,
             "AuthStatus": self.status,
             "UserAdd": self.user_add,
             "UserChangePassword": self.user_change_password,
@@ -113,6 +119,23 @@ class AuthService:
         check_log()
         change = _Change(self._audit, call, action, caller, request)
         self._proposals.propose(command, payload, request, change, caller=caller)
+
+    def disable(self, call: Call, payload: bytes) -> None:
+        """Turn auth off, unless v2 auth depends on it.
+
+        The check is not part of the command, which members of older releases must apply alike.
+        """
+        request = decode(rpc.AuthDisableRequest, payload)
+        self._access.permit(call, "auth_disable")
+
+        async def work() -> None:
+            await self._reads.read_barrier()
+            if self._auth.enabled and is_v2_auth_on(self._applier.store):
+                self._access.require_admin(call, "auth_disable")
+                raise RpcError(Code.FAILED_PRECONDITION, _V2_AUTH_IS_ON)
+            self._propose(call, Command.AUTH_DISABLE, request)
+
+        self._tasks.run(call, work())
 
     def user_add(self, call: Call, payload: bytes) -> None:
         """Add a user; only the hash of the password is written to the log."""

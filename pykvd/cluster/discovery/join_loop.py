@@ -28,7 +28,7 @@ from pykvd.common.hints import hint_field
 from pykvd.common.logs import get_logger
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from pykvd.cluster.discovery.acceptor import BootstrapAcceptor
     from pykvd.config import Config
@@ -73,11 +73,14 @@ class JoinLoop:
         acceptor: BootstrapAcceptor,
         tls: TlsClient | None,
         on_wait: Callable[[str], None] = lambda _: None,
+        before_founding: Callable[[Sequence[BootstrapMember]], Awaitable[None]] | None = None,
     ) -> None:
         """Set up the polling of the --join addresses, which `run` starts.
 
         After every round, `on_wait` gets a description of what the loop is waiting for.
+        `before_founding` gets the members that could found a cluster, and may raise to prevent it.
         """
+        self._before_founding = before_founding
         self._on_wait = on_wait
         self._acceptor = acceptor
         self._expected = config.bootstrap_expect
@@ -164,6 +167,8 @@ class JoinLoop:
         self._rounds_ready += 1
         if self._rounds_ready <= HEAD_START * sum(each.member < own for each in voters.values()):
             return None
+        if self._before_founding:
+            await self._before_founding(sorted({each.member for each in voters.values()}))
         return startup_policy.cluster_of(await self._propose(voters), own, self._acceptor.token)
 
     async def _propose(self, voters: Mapping[str, Newcomer]) -> tuple[BootstrapMember, ...]:

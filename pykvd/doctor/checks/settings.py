@@ -108,7 +108,7 @@ def _client_certificates(facts: Facts) -> dict[str, float]:
     found: dict[str, float] = {}
     for each in facts.members:
         for labels, end in each.metrics.each("pykvd_client_certificate_expiry_timestamp_seconds"):
-            name = labels.get("common_name", "")
+            name = facts.client_name(labels.get("common_name", ""))
             left = end - facts.now
             found[name] = min(left, found.get(name, left))
     return found
@@ -154,10 +154,14 @@ def _differing_keys(facts: Facts) -> Iterator[Finding]:
 
 
 def setup(facts: Facts) -> Iterator[Finding]:
-    """Report a cluster set up with `pykvctl init` whose auth was never enabled by `auth init`."""
+    """Report that auth is off although `pykvctl init` or v2 auth counts on it."""
     if any(each.metrics.value("pykvd_setup_unfinished") for each in facts.members):
         text = "the set-up is not finished: auth is off, so applications get no access or root's"
         advice = "restore the backup if these hosts replace others; otherwise `pykvctl auth init`"
+        yield Finding(Severity.WARNING, text, advice)
+    if any(each.metrics.value("pykvd_v2_unprotected") for each in facts.members):
+        text = "v2 auth is on and v3 auth is off: any v3 client can read and change the v2 keys"
+        advice = "give your v3 clients users, and run `pykvctl auth init`"
         yield Finding(Severity.WARNING, text, advice)
 
 
@@ -187,7 +191,7 @@ def level(facts: Facts) -> Iterator[Finding]:
 
 
 def exposure(facts: Facts) -> Iterator[Finding]:
-    """Report that auth or TLS is off where other machines can reach a member, and open v2 keys."""
+    """Report that auth or TLS is off where other machines can reach a member."""
     clients = [url for each in facts.members for url in each.member.clientURLs]
     clients += facts.urls
     peers = [url for each in facts.members for url in each.member.peerURLs]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import combinations
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -29,7 +30,7 @@ from pykvd.store.datadir.known_cluster import DiscoveryReceipt, KnownCluster
 from pykvd.store.membership import Member
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
     from contextlib import AbstractAsyncContextManager
 
     from pykvd.config import Config
@@ -112,12 +113,16 @@ async def bootstrap_member(
     answering: Answering | None = None,
     on_wait: Callable[[str], None] = lambda _: None,
     member: Path | None = None,
+    check_founding: Callable[[set[int]], Awaitable[None]] | None = None,
 ) -> Bootstrap | None:
     """Decide which cluster a member without data founds or joins; returns None if it has data.
 
     `answering` is a context that serves calls on the peer port, which --join needs; `on_wait` is
-    called with what the join is waiting for; `member` is the held path of that directory. Raises
-    BootstrapError, or RpcError if the cluster to join does not respond.
+    called with what the join is waiting for; `member` is the held path of that directory.
+    Before several members of --join found a cluster, `check_founding` gets the IDs that a cluster
+    of theirs may have had, and may raise.
+
+    Raises BootstrapError, or RpcError if the cluster to join does not respond.
     """
     member = member or directory_of(config).member
     if advice := conversion_advice(config):
@@ -134,7 +139,7 @@ async def bootstrap_member(
         )
     if config.join:
         assert answering
-        return await _join_or_bootstrap(config, tls, answering, on_wait, member)
+        return await _join_or_bootstrap(config, tls, answering, on_wait, member, check_founding)
     initial = await _initial(config, DiscoveryReceipt(member))
     named = initial.named
     own = named.get(config.name, ())
@@ -158,6 +163,7 @@ async def _join_or_bootstrap(
     answering: Answering,
     on_wait: Callable[[str], None],
     member: Path,
+    check_founding: Callable[[set[int]], Awaitable[None]] | None,
 ) -> Bootstrap:
     """Join the cluster that --join leads to, or bootstrap one with others."""
     from pykvd.cluster.discovery.acceptor import BootstrapAcceptor  # noqa: PLC0415
@@ -172,8 +178,15 @@ async def _join_or_bootstrap(
         acceptor.known_cluster.note("it was a member, and has set its data aside")
     for removal_file in removal_files(member.parent):
         acceptor.removed_from = removal_file.read_text(errors="replace")
+
+    async def before_founding(candidates: Sequence[BootstrapMember]) -> None:
+        if check_founding and config.bootstrap_expect > 1:
+            ids = [member_id(each.urls, config.initial_cluster_token) for each in candidates]
+            # With more candidates than --bootstrap-expect, others may have been first last time.
+            await check_founding(set(map(cluster_id, combinations(ids, config.bootstrap_expect))))
+
     async with answering({wire.MEET: acceptor.serve}, {wire.STREAM: acceptor.refuse_stream}):
-        outcome = await JoinLoop(config, acceptor, tls, on_wait).run()
+        outcome = await JoinLoop(config, acceptor, tls, on_wait, before_founding).run()
     if isinstance(outcome, startup_policy.Bootstrapped):
         named = {
             each.name: [URL.parse(url) for url in each.urls] for each in outcome.initial_members

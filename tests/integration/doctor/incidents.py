@@ -203,6 +203,7 @@ CAN_WAIT = {
     ],
     "KeysDiffer": one_of_three('pykvd_peer_key_differs{To="1",flag="auth-token"} 1'),
     "SetupUnfinished": alone("pykvd_setup_unfinished 1"),
+    "V2Unprotected": alone("pykvd_v2_unprotected 1"),
     "NoSyncs": alone("pykvd_unsafe_no_fsync 1"),
     "ClockWrong": alone("pykvd_clock_seconds 11", "pykvd_clock_seconds 300"),
     "NotCompared": [member("pykvd_consistency_last_pass_timestamp_seconds 1")] * 3,

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -10,7 +11,10 @@ from urllib.parse import urlencode
 import pytest
 
 from pykvd.client import Client, EtcdError
+from pykvd.store.mvcc.backend.environment import Environment
+from pykvd.store.mvcc.tables import USER_TABLE
 from tests.harness import ETCD, PYKVD, Server, free_port, newest_etcd, wait_until
+from tests.harness.damage import store_file
 from tests.harness.models import new_seed
 from tests.integration.migration.answers import ctl
 from tests.integration.migration.v2_calls import call
@@ -134,8 +138,9 @@ def test_v2_data_after_random_changes_converts_without_loss(
 
 
 def test_converted_v2_users_keep_their_permissions_and_converted_v2_ttls_still_expire(
-    etcd: Server, ours: Server
+    etcd: Server, ours: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.chdir(tmp_path)
     etcd.start()
     root = "root:rootpw"
     reader = {"role": "reader", "permissions": {"kv": {"read": ["/open*"], "write": []}}}
@@ -154,6 +159,22 @@ def test_converted_v2_users_keep_their_permissions_and_converted_v2_ttls_still_e
     assert [call(ours, "GET", path, user=user)[1] for path, user in reads] == expected
     _, event = call(ours, "GET", f"keys/brief?wait=true&waitIndex={index + 1}", user=root)
     assert event["action"] == "expire"
+
+    with Client(ours.endpoint) as anybody, pytest.raises(EtcdError, match="user name is empty"):
+        anybody.get("/_etcd/v2/auth/users/root")
+    password = Path("v3-root.password").read_text().strip()
+    assert Path("v3-root.password").stat().st_mode & 0o077 == 0
+    with Client(ours.endpoint, user="root", password=password, timeout=60) as client:
+        assert client.get("/_etcd/v2/auth/users/root")
+
+    # The members of one cluster must store the same hash of that password.
+    ctl("snapshot", "restore", "--from-data-dir", etcd.data, "--data-dir", "second")
+    ours.stop()
+    users = []
+    for data in (ours.data, Path("second")):
+        with closing(Environment(store_file(data), readonly=True)) as store:
+            users.append(store.table(USER_TABLE))
+    assert users[0] == users[1]
 
 
 def test_converting_one_etcd_directory_for_two_members_gives_identical_v2_ttls(

@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+import pykvd
+from pykvd.store.auth.v2_auth import V2_ENABLED
 from tests.harness import ETCD, PYKVD, Server, running
 from tests.integration.v2.exchanges import JSON, Watch, ask, comparable
 
@@ -257,7 +259,7 @@ DELETE /enable
 PUT /enable
 PUT /users/root {"user":"root","password":"top"}
 PUT /roles/guest {"role":"guest","permissions":{"kv":{"read":["/*"],"write":["/*"]}}}
-PUT /enable
+(only v2 auth)
 PUT /enable
 GET /enable
 GET /users
@@ -292,6 +294,12 @@ def test_v2_user_and_permission_requests_get_the_same_responses_as_from_etcd(
 ) -> None:
     different = []
     for line in USERS.strip().splitlines():
+        if line == "(only v2 auth)":
+            # etcd enables v2 auth alone. pykvd refuses that, but serves a store that has it.
+            assert ask(servers[1], "PUT", "/v2/auth/enable", "").status == 200
+            with pykvd.Client(servers[0].endpoint, timeout=60) as client:
+                client.put(V2_ENABLED, "true")
+            continue
         method, path, body = (line + "  ").split(" ", 2)
         different += differences(servers, line, method, "/v2/auth" + path, body.strip(), JSON)
     for line in RIGHTS.strip().splitlines():

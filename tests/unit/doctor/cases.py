@@ -94,6 +94,7 @@ SICK = {
     "critical space n2 has 3.0 MB free on the disk of --wal": member(2, FREE.format("wal", 3e6)),
     "warning memory n2 uses 80 B": member(2, MEMORY + "80"),
     "critical memory n2 uses 95 B": member(2, MEMORY + "95"),
+    "warning setup v2 auth is on and v3 auth is off": member(2, "pykvd_v2_unprotected 1"),
     "warning setup the set-up is not finished": member(2, "pykvd_setup_unfinished 1"),
     'warning certificates the certificate of the client "shop" expired 1d ago': member(
         2, f"{CLIENT}{NOW - DAY}"

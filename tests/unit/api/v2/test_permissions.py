@@ -9,7 +9,8 @@ from http.client import HTTPConnection
 import pytest
 
 from pykvd.api.v2.records import AUTH
-from tests.unit.api.v3.secured import secured
+from pykvd.store.auth.v2_auth import V2_ENABLED
+from tests.unit.api.v3.secured import DENIED, OK, secured, verdict
 
 ROOT, USER = "root:secret", "user:secret"
 REFUSED = 401
@@ -112,7 +113,11 @@ async def test_a_v2_watch_is_closed_when_its_user_loses_read_permission(member, 
     with ExitStack() as stack:
         lost = [await watch(login, f"read?wait=true{more}") for more in ("", "&stream=true")]
         kept = await watch("", "open?wait=true")
-        assert await ask(ROOT, *loss.split(), **body) == 200
+        if loss == "PUT auth/enable":
+            # As a member of 0.16.0 does it, without v3 auth.
+            await member.start("", "KV.Put", key=V2_ENABLED, value=b"true")
+        else:
+            assert await ask(ROOT, *loss.split(), **body) == 200
         for key in ("read", "open"):
             assert await ask(ROOT, "PUT", f"keys/{key}?value=new") == 201
         assert [await asyncio.to_thread(each.readline) for each in lost] == [b"", b""]
@@ -141,6 +146,17 @@ async def test_without_v2_auth_only_the_root_of_v3_gets_keys_and_guest_begins_wi
     grant = {"kv": {"read": ["/*"]}}
     assert await ask(ROOT, "PUT", "auth/roles/guest", role="guest", grant=grant) == 200
     assert await ask("", "GET", "keys/") == 200
+
+
+async def test_v2_auth_is_never_turned_on_or_left_on_without_v3_auth(member, ask):
+    await enable(ask)
+    assert verdict(await member.start("user", "Auth.AuthDisable")) == DENIED
+    assert "Disable v2 auth first" in verdict(await member.start("root", "Auth.AuthDisable"))
+    assert member.node.applier.auth.enabled
+    assert await ask(ROOT, "DELETE", "auth/enable") == 200
+    assert verdict(await member.start("root", "Auth.AuthDisable")) == OK
+    assert await ask(ROOT, "PUT", "auth/enable") == 409
+    assert await ask("", "PUT", "keys/k") == 201
 
 
 async def test_a_v2_watch_ends_when_its_v3_user_loses_the_root_role(member, ask):
