@@ -27,7 +27,7 @@ from pykvd.server.forming.resolving import resolve
 from pykvd.store.datadir.directory import Directory, State, record_leaving
 from pykvd.store.datadir.founding import Bootstrap, Identity
 from pykvd.store.datadir.known_cluster import DiscoveryReceipt, KnownCluster
-from pykvd.store.membership import Member
+from pykvd.store.membership import Member, cluster_id, member_id
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence

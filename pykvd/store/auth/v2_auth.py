@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from pykvd.store.auth.store import AuthStore
 from pykvd.store.mvcc.errors import CorruptStoreError
-from pykvd.store.mvcc.record import parse
+from pykvd.store.mvcc.record_parsing import parse
 from pykvd.store.mvcc.store import Store
 
 #: The key in which the v2 API records, as JSON, whether its auth is on.
