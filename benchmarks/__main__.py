@@ -12,8 +12,8 @@ from pykvd.server.process import raise_limit
 
 _MODULES = (
     "account apiserver backup bandwidth bulk clients command_line commands crowd embedded entry "
-    "etcd_tool everyday failover floor follow history idle jobs large large_values lists "
-    "longest_step manual measuring neighbours pages past queues restored scale steady workers"
+    "etcd_tool everyday failover floor follow history idle job_memory jobs large large_values "
+    "lists longest_step manual measuring neighbours pages past queues restored scale steady workers"
 )
 
 

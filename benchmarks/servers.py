@@ -232,8 +232,8 @@ def fresh_cluster(
 
 
 @contextmanager
-def lone_server(name: str) -> Iterator[Server]:
+def lone_server(name: str, *flags: str) -> Iterator[Server]:
     """The running member of a fresh cluster of one."""
-    with fresh_cluster(name, 1) as cluster:
+    with fresh_cluster(name, 1, flags) as cluster:
         cluster.start()
         yield cluster.servers[0]

@@ -83,6 +83,14 @@ def test_the_follow_benchmark_reports_the_memory_under_changes_and_the_last_wait
         assert row in result.output
 
 
+@pytest.mark.long
+def test_the_benchmark_of_steady_jobs_reports_the_servers_memory_as_they_run():
+    result = run("job-memory", "--rounds=1", "--jobs=200")
+    assert result.exit_code == 0, result.output
+    for row in ("memory, MB", "after 100 jobs", "after 200 jobs"):
+        assert row in result.output
+
+
 def test_the_benchmark_of_restored_members_reports_nonzero_figures_for_one_and_three():
     result = run("restored", "--servers=pykvd", "--rounds=1", "--keys=300")
     figures = re.findall(r"\| ([\d.,]+) \|", result.stdout)
