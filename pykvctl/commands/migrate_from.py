@@ -34,7 +34,7 @@ _CALLER = "pykvctl/commands/migrate_from.py"
 _REQUEST_BYTES = (1 << 31) - 1
 #: pykvd's data file is up to this many times as large as etcd's for the same data
 #: (docs/adr/0003-store-layout.md).
-_GROWTH = 1.4
+_GROWTH = 1.7
 #: Seconds that a restore waits to see whether a server runs at the destination's address already.
 _FIRST_RESPONSE_S = 1.0
 #: Timeout in seconds for a status request that serves only for advice. It is short because the user

@@ -19,7 +19,9 @@ import pytest
 
 from pykvd.client import Client
 from pykvd.store.etcdfiles.database import is_etcd
+from pykvd.store.mvcc.integrity.page_format import current_meta
 from tests.harness import PYKVD, Server, running
+from tests.harness.damage import store_file
 from tests.integration.migration.answers import ctl
 from tests.integration.pykvctl.conftest import environment
 from tests.integration.pykvctl.runner import run_cli
@@ -108,6 +110,15 @@ def test_compressed_snapshots_can_be_inspected_converted_and_restored(
     for file in ("converted", "new/member/snap/db"):
         assert ctl("hashkv", file) == ctl("hashkv", plain)
     assert sorted(os.listdir()) == ["converted", "new", "packed"]
+
+
+def test_data_converted_from_etcd_keep_pages_of_4_kb(plain: Path) -> None:
+    if not is_etcd(plain):
+        ctl("snapshot", "convert", plain, "etcds")
+    ctl("snapshot", "restore", plain if is_etcd(plain) else "etcds", "--data-dir=new")
+    file = store_file(Path("new"))
+    with file.open("rb") as opened:
+        assert current_meta(file, opened.fileno()).page_size == 4096
 
 
 def test_restoring_etcds_snapshot_says_that_it_has_no_v2_keys(plain: Path) -> None:

@@ -1,4 +1,4 @@
-"""A directory that 0.1.0 restored from a later snapshot keeps marks of the snapshot's cluster."""
+"""Directories that an earlier release has restored from the snapshot of a later one."""
 
 import shutil
 import subprocess
@@ -7,7 +7,9 @@ import sys
 import pytest
 
 import pykvd
+from pykvd.store.mvcc.integrity.page_format import current_meta
 from tests.harness import PYKVD, ServerError, running
+from tests.harness.damage import store_file
 from tests.harness.releases import released
 
 pytestmark = pytest.mark.interop
@@ -51,3 +53,27 @@ def test_directory_restored_by_0_1_0_is_refused_with_migration_advice_that_keeps
         server.start()
         with pykvd.Client(server.endpoint, timeout=30) as client:
             assert [each.key for each in client.range("", prefix=True)] == [b"after", b"before"]
+
+
+def test_the_last_release_serves_a_store_and_a_snapshot_with_pages_of_16_kb(old):
+    values = {f"key/{size}": bytes(size) for size in (0, 100, 3000, 8000, 9000, 40_000)}
+    *python, start = old.command
+
+    def check_and_write(server):
+        with pykvd.Client(server.endpoint, timeout=30) as client:
+            assert {key: client.get(key).value for key in values} == values
+            client.put_many(values)
+            client.maintenance.defragment()
+
+    with running(PYKVD, ["--hold-level"]) as server:
+        with pykvd.Client(server.endpoint, timeout=30) as client:
+            client.put_many(values)
+        move_by_snapshot(server, [*python, start.replace("pykvd.__main__", "pykvctl.__main__")])
+        for kind in (old, PYKVD):
+            server.kind = kind
+            server.start()
+            check_and_write(server)
+            assert server.stop() == 0
+        file = store_file(server.data)
+        with file.open("rb") as opened:
+            assert current_meta(file, opened.fileno()).page_size == 16384
