@@ -60,7 +60,7 @@ def put_request(
     return request
 
 
-def read_value(session: Session) -> bytes:
+def read_value(session: Session, most: int = -1) -> bytes:
     """Read a value from standard input; on a terminal say so first, or put would seem to hang."""
     streams = session.streams
     if streams.stdin.isatty():
@@ -70,7 +70,7 @@ def read_value(session: Session) -> bytes:
             streams,
             f"waiting for the value on standard input; {END_OF_INPUT} on a new line ends it",
         )
-    return streams.stdin.read()
+    return streams.stdin.read(most)
 
 
 def check_ttl(ttl: int) -> None:

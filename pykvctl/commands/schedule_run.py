@@ -19,6 +19,7 @@ from pykvd.client.inputs.durations import parse_seconds
 from pykvd.client.recipes.session import Session as LeaseSession
 from pykvd.client.schedules.periods import Periods
 from pykvd.client.schedules.scheduling import TTL, Schedule
+from pykvd.client.services.error_texts import storable
 from pykvd.client.sync import schedules
 from pykvd.common.flags.values import STRING
 from pykvd.common.gotext.quoting import quote
@@ -73,7 +74,7 @@ def run(session: Session, args: list[str], tz: str) -> None:
             variables = {**session.environ, "ETCD_SCHEDULE_PERIOD": period.isoformat()}
             _, failure = run_program(program, variables, must_end, is_shielded=True)
             if failure:
-                raise ChildProcessError(failure)
+                raise storable(ChildProcessError(failure))
 
         leases = LeaseSession(client.engine, TTL, None, lease_maker(client))
         try:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, ClassVar
 
+from pykvd.client.inputs import arguments
 from pykvd.common.hints import note_hint
 from pykvd.common.status import HOLDER_IN_QUEUE, NOT_A_NUMBER, OVERFLOW, Code
 
@@ -230,16 +231,19 @@ class Retry(Exception):
     """A job's handler raises this to fail the attempt, and have the job retried `after` seconds.
 
     Without `after`, the `retry_delay` applies. After the last attempt the job is a dead letter.
+    Returning it acts like raising it. A bad `after` raises TypeError or ValueError at once.
     """
 
     def __init__(self, after: float | timedelta | None = None) -> None:
+        if after is not None:
+            arguments.delay("after", after)
         super().__init__(*(() if after is None else (after,)))
         self.after = after
         """The delay before the next attempt."""
 
 
 class GiveUp(Exception):
-    """A handler raises `GiveUp(reason)` to make its job a dead letter at once."""
+    """A handler raises or returns `GiveUp(reason)` to make its job a dead letter at once."""
 
 
 class TooManyClients(EtcdError):

@@ -214,10 +214,10 @@ def nested(txn: Draft) -> Operation:
 
 
 class ItemPut(NamedTuple):
-    """The put of an item, made by a queue's `put_operation`; use it like any operation."""
+    """The put of a job, made by a queue's `put_operation`; use it like any operation."""
 
     key: bytes
-    """The key that the item gets."""
+    """The key that the job gets."""
     operation: Operation
     """A nested transaction that puts the item, so its response is a TxnResult."""
     namespace: bytes = b""

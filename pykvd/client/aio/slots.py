@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 
     from pykvd.client.aio.lease import Lease
     from pykvd.client.aio.runner import Runner
-    from pykvd.client.queues.worker import Run, Worker
+    from pykvd.client.queues.runs import Run
+    from pykvd.client.queues.worker import Worker
 
 UNWINDING_S: Final = 0.5
 """Seconds that `work`, before it returns, waits for handlers cancelled by `job_timeout`."""
@@ -67,6 +68,7 @@ class _Slots:
         self._owner = OwningProcess()
         self._tasks: dict[Run[Lease], asyncio.Task[None]] = {}
         self._abandoned: set[asyncio.Task[None]] = set()
+        self._cancelled: set[Run[Lease]] = set()
 
     def start(self, runs: list[Run[Lease]]) -> None:
         """Start a task for each job."""
@@ -81,10 +83,12 @@ class _Slots:
         task = self._tasks.pop(run)
         self._abandoned.add(task)
         task.add_done_callback(self._abandoned.discard)
+        self._cancelled.add(run)
         task.cancel()
 
     async def cancel(self) -> None:
         """Cancel the handlers that still run, and wait for them."""
+        self._cancelled.update(self._tasks)
         if tasks := list(self._tasks.values()):
             for task in tasks:
                 task.cancel()
@@ -113,4 +117,7 @@ class _Slots:
         finally:
             self._tasks.pop(run, None)
         self._owner.check("job")
+        if run in self._cancelled:  # the handler may have swallowed that, and returned half done
+            self._cancelled.remove(run)
+            failure = failure or asyncio.CancelledError()
         worker.report(run, returned, failure)

@@ -214,7 +214,9 @@ class Engine(PerProcess):
         """
         writers = self.writers
         now = self.clock()
-        if self._identifies() and all(each.until <= now for each in list(writers.tickets.values())):
+        # A list, because Python drops an interrupt that comes while it closes a generator.
+        ends = [each.until for each in list(writers.tickets.values())]
+        if self._identifies() and (writers.is_clock_rough or max(ends, default=now) <= now):
             attempts = Attempts(
                 self, self.deadline(timeout), methods.RANGE, rpc.RangeRequest(), b""
             )

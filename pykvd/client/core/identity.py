@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
     from pykvd.client.transport import Metadata
 
+SLOW_TIME_S: Final = 0.1
+"""A response that takes longer tells the server's time too roughly for the delay of a job."""
 TICKET_S: Final = 10.0
 """Seconds until an endpoint is asked for a ticket again, also if it has none to give."""
 RISING_S: Final = 0.5
@@ -65,6 +67,8 @@ class WriteIdentities:
         """The cluster's feature level, which a server sends with each `Ticket`; 0 if unknown."""
         self.clock_offset: float | None = None
         """Seconds to add to `Engine.clock()` to get a server's Unix time, from the last ticket."""
+        self.is_clock_rough = False
+        """Whether `clock_offset` rests on one slow response, so that another is needed."""
         self.idle: deque[WriteIdentity] = deque(maxlen=IDLE_WRITERS)
 
     def take(self) -> WriteIdentity:
@@ -151,6 +155,7 @@ def _steady_fields(ticket: Ticket, writer: bytes, doubted: bool) -> bytes:
 
 def fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket]:
     """Ask an endpoint for a ticket for retry-safe writes; raises CallError to try again."""
+    sent = engine.clock()
     try:
         given = decode(pb.Ticket, (yield Send(endpoint, WRITES_BEGIN, b"", deadline, ())))
         seconds = TICKET_S if given.epoch else RISING_S
@@ -165,8 +170,18 @@ def fetch_ticket(engine: Engine, endpoint: str, deadline: float) -> Plan[Ticket]
     ticket = Ticket(given.epoch, given.since, engine.clock() + seconds)
     engine.writers.tickets[endpoint] = ticket
     engine.writers.level = given.level
-    engine.writers.clock_offset = given.time_ns / 1e9 - engine.clock() if given.time_ns else None
+    _note_time(engine.writers, given.time_ns / 1e9, sent, engine.clock())
     return ticket
+
+
+def _note_time(writers: WriteIdentities, time: float, sent: float, received: float) -> None:
+    """Learn a server's clock from a `time` that it has read between `sent` and `received`."""
+    earliest = time - received
+    known = earliest if writers.clock_offset is None else writers.clock_offset
+    # A slow response allows a wide range of offsets, so keep the known one if it lies within.
+    writers.clock_offset = min(max(known, earliest), time - sent) if time else None
+    is_slow = bool(time) and received - sent > SLOW_TIME_S and known <= earliest
+    writers.is_clock_rough = is_slow and not writers.is_clock_rough
 
 
 def _for_retry(

@@ -155,6 +155,12 @@ def seconds(field: str, given: object, most: float = MAX_SECONDS) -> float:
     return given
 
 
+def delay(field: str, given: object) -> float:
+    """Convert a delay to seconds, a negative one to 0; raises TypeError or ValueError."""
+    number = given.total_seconds() if isinstance(given, timedelta) else given
+    return 0 if isinstance(number, int | float) and number <= 0 else seconds(field, given)
+
+
 def ttl(given: object, field: str = "ttl") -> int:
     """A time to live, rounded up to whole seconds; raises TypeError or ValueError."""
     return math.ceil(seconds(field, given, MAX_TTL))
@@ -174,6 +180,16 @@ def message(request: Message, limit: int) -> bytes:
     """Serialize a request; above `limit`, raises a ValueError that names its largest field."""
     serialized = request.SerializeToString()
     if (size := len(serialized)) > limit:
-        field = max(request.ListFields(), key=lambda item: len(str(item[1])))[0].name
+        fields = {each.name: value for each, value in request.ListFields()}
+        field = max(fields, key=lambda name: _size(fields[name]))
         raise ValueError(f"{field}: a request of {size} bytes is above the limit of {limit}")
     return serialized
+
+
+def _size(value: object) -> int:
+    """About how many bytes the value of a message's field has."""
+    if isinstance(value, bytes | str):
+        return len(value)
+    if isinstance(value, Iterable):
+        return sum(map(_size, value))
+    return int(value.ByteSize()) if hasattr(value, "ByteSize") else 0

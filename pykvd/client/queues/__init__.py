@@ -1,8 +1,8 @@
 """Job queues, as plans (see `core.steps`) that the blocking and the asyncio client both run.
 
-All keys of the queue NAME lie under `NAME#/`; `layout` lists them. A job's payload stays in
-`job/ID`. Its state is shown by the folder that holds one small key, the job's *marker*. Each change
-of state is one transaction that moves the marker, by deleting it and putting it elsewhere.
+All keys of the queue NAME lie under `NAME#/`; `layout` lists them, and defines a job's *marker*.
+Each change of state is one transaction that moves the marker. `endings` has the table of all ways
+in which an attempt can end.
 
 A producer may give a job a name. A later `put` with the same name *updates* that job instead of
 adding another. A worker *gives back* a job by making it wait again without counting an attempt.
@@ -18,7 +18,7 @@ adding another. A worker *gives back* a job by making it wait again without coun
 | running | its last attempt fails                | failed (dead letter) | `endings`      |
 | running | it was updated, and its attempt ends  | ready, or delayed    | `endings`      |
 | running | its worker's lease has ended          | ready, or delayed    | `upkeep`       |
-| failed  | a program calls `put_back`            | ready, as a new job  | `dead_letters` |
+| failed  | a program calls `put_back`            | ready                | `putting_back` |
 | any     | `cancel`, `clear`                     | gone                 | `removal`      |
 
 Two rules make the moves safe:

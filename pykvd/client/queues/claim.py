@@ -1,9 +1,7 @@
 """The logic of `Queue.claim`: a worker that writes its key, takes one job, and deletes its key.
 
-A *worker* has a key with a lease (`registration`). To *take* a job is to move its *marker*, the key
-that holds its state (see `layout`), under the worker's prefix. An *ending* is the outcome of an
-attempt (`endings`); to *release* the job is to store its ending. The claim is *lost* if the lease
-expires or the job is cancelled before that. The *block* is the program's `with queue.claim()`.
+The *block* is the program's `with queue.claim()`. To *release* the job is to store the attempt's
+ending (`endings`). The claim is *lost* if its lease expires or the job is cancelled before that.
 """
 
 from __future__ import annotations
@@ -16,6 +14,7 @@ from typing import TYPE_CHECKING, Final, Generic
 from pykvd.client import errors
 from pykvd.client.core.misuse import quoted, warn_once
 from pykvd.client.queues import dead_letters, endings
+from pykvd.client.queues.endings import Stored
 from pykvd.client.queues.registration import Registration
 from pykvd.client.queues.search import Search
 from pykvd.client.queues.taking import Order
@@ -25,9 +24,10 @@ from pykvd.client.txn import delete, get, never
 
 if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
-    from pykvd.client.queues.endings import Ending, RetryPolicy
+    from pykvd.client.queues.endings import Ending
     from pykvd.client.queues.layout import Marker
     from pykvd.client.queues.queue import Queue
+    from pykvd.client.queues.retries import RetryPolicy
     from pykvd.client.queues.taking import Taken
     from pykvd.client.recipes.session import Session
     from pykvd.client.txn import Condition
@@ -56,6 +56,8 @@ class Claim(Generic[L]):
         """Whether the `with` block has begun and not ended, even if the job was given back."""
         self.has_begun = False
         """Whether the program's block has received the job; if so, `abandon` uses up an attempt."""
+        self._is_guarded = False
+        """Whether the block has used `held` or `progress`."""
         self.was_lost = False
         """Whether the release found that the claim had already been lost."""
 
@@ -66,6 +68,7 @@ class Claim(Generic[L]):
 
     def held(self) -> Condition:
         """A condition for the program's Txns that is true only while this claim has the job."""
+        self._is_guarded = self.has_job or self._is_guarded
         if self._worker:
             return self._worker.held(self._marker)
         return self._session.guard(never(self._queue.keys.base))
@@ -90,9 +93,9 @@ class Claim(Generic[L]):
         self.acquired = True
         if self.attempt >= MANY_ATTEMPTS and not (self._policy.attempts or self._policy.has_delay):
             text = (
-                f"the item {quoted(self.key)} has come {self.attempt} times, and will for as long "
+                f"the job {quoted(self.key)} has come {self.attempt} times, and will for as long "
                 "as it fails; give claim() attempts= to set it aside, or retry_delay= to let other "
-                "items pass"
+                "jobs pass"
             )
             warn_once(self._queue.engine, "attempts", self._queue.name, text)
         return job.payload
@@ -103,9 +106,8 @@ class Claim(Generic[L]):
         worker = self._worker = self._worker or Registration(self._queue, self._session, 1)
         try:
             for job in (yield from search.take(Order(worker, 1, [], deadline))):
-                if not self._policy.is_used_up(job.marker.record.attempts):
+                if not (failure := self._policy.verdict(job.marker)):
                     return job
-                failure = endings.Failure(job.marker, dead_letters.NO_REPORT)
                 _raise_refusal((yield from endings.store(self._queue, [failure], deadline)))
             if search.expects_job:
                 return None  # more jobs seem ready, so keep the lease for the next try
@@ -126,7 +128,8 @@ class Claim(Generic[L]):
         Also False if a producer has meanwhile replaced the job by a `put` with the same `name`.
         """
         if not (self.has_job and self._marker and self._worker):
-            raise RuntimeError("the claim has no item")
+            raise RuntimeError("the claim has no job")
+        self._is_guarded = True
         return endings.save_progress(self._queue, self._marker, self._worker.is_alive(), data)
 
     def ending(
@@ -136,8 +139,8 @@ class Claim(Generic[L]):
         if not (self.has_job and self._marker):
             return None, None
         if has_failed:
-            return self._policy.after(self._marker, failure, reports=False)
-        return endings.Success(self._marker), None
+            return self._policy.after(self._marker, failure, partial(_report, failure))
+        return endings.Success(self._marker, guard=self.held() if self._is_guarded else None), None
 
     def end(self, ending: Ending | None) -> Plan[None]:
         """Note that the `with` block has ended, and store the job's `ending` if there is one."""
@@ -188,10 +191,10 @@ class Claim(Generic[L]):
             self.was_lost |= not (registered or doubts)
         outcomes = yield from endings.store(queue, [ending])
         _raise_refusal(outcomes)
-        # `outcomes[0]` is False if the marker was gone, which normally means that the claim was
+        # The outcome is LOST if the marker was gone, which normally means that the claim was
         # lost. But if a response to the write above went missing (`doubts`), that write itself may
         # have removed the marker.
-        self.was_lost |= not (outcomes[0] or doubts)
+        self.was_lost |= outcomes[0] is Stored.LOST and not doubts
         with contextlib.suppress(errors.EtcdError):
             yield from worker.leave()
         return None
@@ -220,7 +223,13 @@ class Claim(Generic[L]):
             yield from undo(engine, leave, failure, deadline)
 
 
-def _raise_refusal(outcomes: list[bool | Exception]) -> None:
+def _report(failure: BaseException | None) -> dead_letters.Report:
+    """A block's exception reaches the program, so its dead letter describes only a GiveUp."""
+    is_chosen = isinstance(failure, errors.GiveUp)
+    return dead_letters.report_of(failure) if failure and is_chosen else dead_letters.Report()
+
+
+def _raise_refusal(outcomes: list[Stored | Exception]) -> None:
     for outcome in outcomes:
         if isinstance(outcome, Exception):
             raise outcome

@@ -214,7 +214,7 @@ def _add_letter(queue: Queue, job: OldJob, draft: Draft) -> Plan[None]:
 
 
 def _revision_of(letter: OldJob) -> int:
-    return int(letter.pair.key.rpartition(b"/")[2][:19])
+    return max(int(letter.pair.key.rpartition(b"/")[2][:18]), 1)
 
 
 def _encoded(letter: OldJob) -> bytes:
@@ -225,7 +225,7 @@ def _encoded(letter: OldJob) -> bytes:
         pid=layout.number_in(fields, "pid"),
     )
     name = None if generated_id(letter.item) else re.sub(rb"/at-\d+/[^/]*\Z", b"", letter.item)
-    record = layout.Record(name=name)
+    record = layout.Record(name=name, old_key=letter.item)
     return dead_letters.encode(report, record, letter.pair.value, _revision_of(letter))
 
 

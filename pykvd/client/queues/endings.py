@@ -1,36 +1,45 @@
 """Stores the *ending* of an attempt: the job succeeds, waits again, or becomes a dead letter.
 
-A job's *marker* is the key that holds its state, and the marker's value is a *record* with the
-job's attempts and name (see `layout`). An ending applies only if the marker is unchanged since the
-worker took the job.
+This table has every way in which an attempt can end. `runs` and `claim` choose the row, by how the
+handler or block has ended. This module finds the column, by what has become of the job meanwhile.
 
-A producer may give a job a name. A later `put` with that name replaces the job's payload and
-rewrites the key `name/NAME`; the job is then *put again*. So an ending also compares that key: if
-it is newer than the marker, the job was put again while it ran, and must run once more.
+| the handler                  | ending  | still held     | lost           | put again | cancelled |
+| ---------------------------- | ------- | -------------- | -------------- | --------- | --------- |
+| returned                     | Success | gone, a result | gone, a result | new value | name free |
+| returned, after a guard      | Success | gone, a result | nothing        | new value | name free |
+| returned what cannot be kept | Failure | dead letter    | dead letter    | new value | name free |
+| the same, after a guard      | Failure | dead letter    | nothing        | new value | name free |
+| failed, with attempts left   | Requeue | waits again    | nothing        | new value | name free |
+| failed for good              | Failure | dead letter    | nothing        | new value | name free |
+| raised NoSpace, or never ran | Requeue | given back     | nothing        | new value | name free |
+
+- A *guard* is a call of `held()` or `progress`. Such a handler also returns if its write was
+  refused, so its success counts only while it holds the job.
+- A handler *fails* by raising, by returning `Retry` or `GiveUp`, or by passing its `job_timeout`.
+  A thread may return after its timeout; that is a second ending of the same attempt.
+- The job is *lost* if its marker has moved, as after the worker's lease has ended.
+- The job is *put again* if the key `name/NAME` is newer than the take. The *new value* then waits,
+  with its attempts reset. An ending never touches that value or its dead letter.
+- A cancelled job with a name keeps its marker until the ending (see `removal`).
 """
 
 from __future__ import annotations
 
-import inspect
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from pykvd.client import errors
 from pykvd.client.core.misuse import quoted
-from pykvd.client.inputs import arguments
 from pykvd.client.queues import dead_letters, layout, removal
-from pykvd.client.queues.layout import Marker, Record
-from pykvd.client.queues.queue import Queue, delay_seconds
+from pykvd.client.queues.layout import CANCELLED, TIMED_OUT, Marker, Record
 from pykvd.client.runtime.log import jobs_logger
-from pykvd.client.txn import Draft, delete, get, mod_revision, put, version
+from pykvd.client.txn import Draft, delete, get, mod_revision, nested, put, version
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from pykvd.client.core.steps import Plan
+    from pykvd.client.queues.queue import Queue
     from pykvd.client.txn import Condition, Operation
-    from pykvd.common.clocks import Duration
-
-    RetryDelay = Duration | Callable[[int], Duration]
 
 
 class Success(NamedTuple):
@@ -39,6 +48,8 @@ class Success(NamedTuple):
     marker: Marker
     result: bytes = b""
     ttl: int = 0
+    guard: Condition | None = None
+    """The attempt's `held()`, if the success counts only while that is true."""
 
 
 class Requeue(NamedTuple):
@@ -54,11 +65,24 @@ class Failure(NamedTuple):
 
     marker: Marker
     report: dead_letters.Report
+    guard: Condition | None = None
+    """As in `Success`, for a handler that has succeeded."""
+
+
+class Stored(Enum):
+    """What storing an ending has found."""
+
+    AS_ASKED = auto()
+    PUT_AGAIN = auto()
+    LOST = auto()
+    """The job was lost or cancelled, or this ending was stored before."""
 
 
 Ending = Success | Requeue | Failure
 POSTPONEMENT: Final = 60
 """Seconds for which a failed job is delayed if the store has no room for its dead letter."""
+BRIEF_ERROR: Final = 200
+"""The characters of an error that are kept if the whole error does not fit."""
 
 
 def given_back(marker: Marker, delay: float = 0) -> Requeue:
@@ -66,126 +90,67 @@ def given_back(marker: Marker, delay: float = 0) -> Requeue:
     return Requeue(marker, marker.record, delay)
 
 
-class RetryPolicy:
-    """Decides whether and when a failed job is retried.
-
-    The constructor raises TypeError or ValueError for a bad argument.
-    """
-
-    def __init__(self, attempts: int | None, retry_delay: RetryDelay) -> None:
-        self.attempts = 0 if attempts is None else arguments.integer("attempts", attempts, 1)
-        """The limit of attempts; 0 for none."""
-        if inspect.iscoroutinefunction(retry_delay):
-            raise TypeError("retry_delay: expected a plain function")
-        self._delay = (
-            retry_delay if callable(retry_delay) else delay_seconds("retry_delay", retry_delay)
-        )
-        self.has_delay = bool(self._delay)
-
-    def attempt_of(self, record: Record) -> int:
-        """The number of the attempt that a job with this record is about to start, from 1."""
-        return record.attempts + 1 + (0 if self.attempts else record.unlimited)
-
-    def is_used_up(self, attempts: int) -> bool:
-        """Whether a job may not run again after so many attempts."""
-        return 0 < self.attempts <= attempts
-
-    def spread(self, record: Record) -> float:
-        """Return the upper bound of the random delay for a job whose worker has died.
-
-        If that worker had several jobs, one of them may have crashed its process. Random delays
-        make it unlikely that the others run beside that job again, and lose another attempt. The
-        bound is the job's normal retry delay.
-        """
-        try:
-            return self._delay_after(record)
-        except Exception:  # noqa: BLE001 - `after` returns such errors when an attempt fails
-            return 0
-
-    def _delay_after(self, record: Record) -> float:
-        """The delay if the present attempt fails. Raises what a `retry_delay` function raises."""
-        if self.is_used_up(record.attempts + 1):
-            return 0
-        if callable(self._delay):
-            return delay_seconds("retry_delay", self._delay(self.attempt_of(record)))
-        return self._delay
-
-    def after(
-        self, marker: Marker, failure: BaseException | None, *, reports: bool
-    ) -> tuple[Ending, Exception | None]:
-        """Return a failed attempt's ending, and any exception of the `retry_delay` function.
-
-        If the job becomes a dead letter, the text and traceback of `failure` are stored in it only
-        if `reports` is set or `failure` is a GiveUp.
-        """
-        record = marker.record
-        gives_up = isinstance(failure, errors.GiveUp)
-        if gives_up or self.is_used_up(record.attempts + 1):
-            report = dead_letters.report_of(failure if reports or gives_up else None)
-            return Failure(marker, report), None
-        if self.attempts:
-            counted = record._replace(attempts=record.attempts + 1)
-        else:
-            counted = record._replace(unlimited=record.unlimited + 1)
-        try:
-            if isinstance(failure, errors.Retry) and failure.after is not None:
-                return Requeue(marker, counted, delay_seconds("after", failure.after)), None
-            return Requeue(marker, counted, self._delay_after(record)), None
-        except Exception as error:  # noqa: BLE001 - raised later, once the job is requeued
-            return Requeue(marker, counted), error
-
-
 def save_progress(queue: Queue, marker: Marker, is_alive: Condition, data: bytes) -> Plan[bool]:
     """Replace a running job's payload; False if the attempt has ended or the job was put again."""
     key = queue.keys.job + marker.job_id
-    draft = _guarded(queue, marker).when(is_alive, version(key) > 0)
+    draft = _while_held(queue, marker).when(is_alive, version(key) > 0)
     return (yield from queue.commit(draft.then(put(key, data, ignore_lease=True)))).succeeded
 
 
+def note_timeouts(queue: Queue, markers: list[Marker]) -> Plan[None]:
+    """Record in the markers of named jobs that their handlers go on after `job_timeout`."""
+    unchanged = (Draft().when(mod_revision(each.key) == each.revision) for each in markers)
+    both = zip(unchanged, markers, strict=True)
+    yield from queue.commit_moves([a.then(put(*b.awaiting(TIMED_OUT))) for a, b in both])
+
+
 def transaction(queue: Queue, ending: Success | Requeue, deadline: float | None) -> Plan[Draft]:
-    """Build an ending's Txn, which fails if the marker has changed or the job was put again."""
+    """Build an ending's Txn, which fails unless the attempt still holds the job."""
     marker = ending.marker
-    draft = _guarded(queue, marker).then(delete(marker.key))
+    keys = queue.keys
+    draft = _while_held(queue, marker).then(delete(marker.key))
     if isinstance(ending, Success):
-        return draft.then(*removal.deletions(queue, marker), *_result(queue, ending))
+        draft.when(*_guard(ending)).then(delete(keys.job + marker.job_id), *_result(queue, ending))
+        return draft.then(*removal.freeing_name(queue, marker.record.name, marker.job_id))
     due = yield from queue.due_after(ending.delay, deadline)
-    return draft.then(
-        *(put(*pair) for pair in queue.keys.waiting(marker.job_id, ending.record, due))
-    )
+    draft.when(version(keys.job + marker.job_id) > 0)
+    return draft.then(*(put(*pair) for pair in keys.waiting(marker.job_id, ending.record, due)))
 
 
 def store(
     queue: Queue, endings: Sequence[Ending], deadline: float | None = None
-) -> Plan[list[bool | Exception]]:
-    """Store endings; return for each whether it applied, or the error if its Txn was too large.
-
-    Storing an ending a second time does nothing, and gives False.
-    """
-    simple = [each for each in endings if not isinstance(each, Failure)]
-    drafts = []
-    for each in simple:
-        drafts.append((yield from transaction(queue, each, deadline)))  # noqa: PERF401 - a plan
-    moved = iter((yield from queue.commit_moves(drafts, deadline)))
-    outcomes = []
-    for ending in endings:
-        if isinstance(ending, Failure):
-            outcome = yield from _fail(queue, ending, deadline)
+) -> Plan[list[Stored | Exception]]:
+    """Store endings; for one that does not fit a request or the store, return the error."""
+    # Usually the attempts still hold their jobs, so try that for all in one write, without reading.
+    drafts = {}
+    for at, each in enumerate(endings):
+        if not (isinstance(each, Failure) or each.marker.record.awaits):
+            drafts[at] = yield from transaction(queue, each, deadline)
+    moved = yield from queue.commit_moves([*drafts.values()], deadline)
+    tried = dict(zip(drafts, moved, strict=True))
+    outcomes: list[Stored | Exception] = []
+    for at, ending in enumerate(endings):
+        if isinstance(outcome := tried.get(at, False), Exception):
+            outcomes.append(outcome)
         else:
-            outcome = next(moved)
-        if outcome is False:
-            outcome = yield from _after_refusal(queue, ending, deadline)
-        outcomes.append(outcome)
+            outcomes.append(
+                Stored.AS_ASKED if outcome else (yield from _store(queue, ending, deadline))
+            )
     return outcomes
 
 
-def _guarded(queue: Queue, marker: Marker) -> Draft:
+def _while_held(queue: Queue, marker: Marker) -> Draft:
     draft = Draft().when(mod_revision(marker.key) == marker.revision)
     return draft.when(*_not_put_again(queue, marker))
 
 
 def _not_put_again(queue: Queue, marker: Marker) -> list[Condition]:
     name = marker.record.name
-    return [mod_revision(queue.keys.name + name) < marker.revision + 1] if name else []
+    return [mod_revision(queue.keys.name + name) < marker.taken + 1] if name else []
+
+
+def _guard(ending: Success | Failure) -> list[Condition]:
+    return [] if ending.guard is None else [ending.guard]
 
 
 def _result(queue: Queue, ending: Success) -> list[Operation]:
@@ -193,53 +158,122 @@ def _result(queue: Queue, ending: Success) -> list[Operation]:
     return [put(key, ending.result, ttl=ending.ttl)] if ending.ttl else []
 
 
-def _fail(queue: Queue, ending: Failure, deadline: float | None) -> Plan[bool | Exception]:
-    marker = ending.marker
-    (job,) = yield from queue.read(get(queue.keys.job + marker.job_id), deadline=deadline)
-    key = quoted(queue.key_of(marker))
-    for report in (ending.report, ending.report._replace(traceback=None)):
-        draft = _guarded(queue, marker).then(delete(marker.key), *removal.deletions(queue, marker))
-        if job:
-            letter = dead_letters.encode(report, marker.record, job[0].value)
-            draft.then(put(queue.keys.failed + marker.job_id, letter))
+def _store(queue: Queue, ending: Ending, deadline: float | None) -> Plan[Stored | Exception]:
+    """Read what has become of the job, and store the ending accordingly."""
+    keys = queue.keys
+    ours = ending.marker
+    name = ours.record.name
+    reads = [get(ours.key), get(keys.job + ours.job_id), get(keys.delay + ours.job_id)]
+    reads += [get(keys.name + name)] if name else []
+    before = None
+    while True:
+        found = [
+            next(iter(each), None) for each in (yield from queue.read(*reads, deadline=deadline))
+        ]
+        running, job, delay = found[:3]
+        named = found[3] if name else None
+        if found == before:  # so only the guard can have refused the last write
+            return Stored.LOST
+        before = found
+        if not running or (marker := keys.marker(running)).taken != ours.taken:
+            return (yield from _store_lost(queue, ending, deadline))
+        is_cancelled = marker.record.awaits == CANCELLED
+        if not job or is_cancelled or (named and named.mod_revision > marker.taken):
+            stored = Stored.LOST if is_cancelled or not job else Stored.PUT_AGAIN
+            due = layout.time_in(delay.value) if delay else 0
+            draft = _releasing(queue, marker, due, has_job=bool(job))
+            if name:
+                draft.when(mod_revision(keys.name + name) == (named.mod_revision if named else 0))
+            (outcome,) = yield from queue.commit_moves([draft], deadline)
+        elif isinstance(ending, Failure):
+            stored = Stored.AS_ASKED
+            outcome = yield from _fail(queue, ending._replace(marker=marker), job.value, deadline)
+        else:
+            stored = Stored.AS_ASKED
+            draft = yield from transaction(queue, ending._replace(marker=marker), deadline)
+            (outcome,) = yield from queue.commit_moves([draft], deadline)
+        if outcome is not False:
+            return stored if outcome is True else outcome
+
+
+def _releasing(queue: Queue, marker: Marker, due: int, *, has_job: bool) -> Draft:
+    """Build the Txn that lets a name's new value wait, or frees the name if there is no job."""
+    keys = queue.keys
+    job_id = marker.job_id
+    exists = version(keys.job + job_id)
+    draft = Draft().when(mod_revision(marker.key) == marker.revision).then(delete(marker.key))
+    if has_job:
+        record = Record(name=marker.record.name, old_key=marker.record.old_key)
+        return draft.when(exists > 0).then(*(put(*x) for x in keys.waiting(job_id, record, due)))
+    freeing = Draft().when(version(keys.failed + job_id) == 0)
+    freeing.then(*removal.freeing_name(queue, marker.record.name, job_id))
+    return draft.when(exists == 0).then(delete(keys.delay + job_id), nested(freeing))
+
+
+def _fail(
+    queue: Queue, ending: Failure, payload: bytes, deadline: float | None
+) -> Plan[bool | Exception]:
+    """Make a held job a dead letter, which keeps the job's name."""
+    marker, report, _ = ending
+    job_key = queue.keys.job + marker.job_id
+
+    def removing() -> Draft:
+        draft = _while_held(queue, marker).when(version(job_key) > 0, *_guard(ending))
+        return draft.then(delete(marker.key), delete(job_key))
+
+    outcome = yield from _write_letter(queue, ending, payload, removing, deadline)
+    if isinstance(outcome, bool):
+        return outcome
+    # Delay the job, so that it does not block the queue. The worker that takes it next finds the
+    # error in its record, and so tries to store the dead letter instead of running the job.
+    text = "the dead letter of %s does not fit: %s"
+    jobs_logger().warning(text, quoted(queue.key_of(marker)), str(outcome))
+    record = marker.record._replace(
+        attempts=marker.record.attempts + 1,
+        error=(report.error or "the last attempt has failed")[:BRIEF_ERROR],
+        has_succeeded=report.has_succeeded,
+    )
+    postponing = yield from transaction(queue, Requeue(marker, record, POSTPONEMENT), deadline)
+    return (yield from queue.commit_moves([postponing.when(*_guard(ending))], deadline))[0]
+
+
+def _write_letter(
+    queue: Queue,
+    ending: Failure,
+    payload: bytes,
+    removing: Callable[[], Draft],
+    deadline: float | None,
+) -> Plan[bool | Exception]:
+    """Put a dead letter in the Txn that `removing` builds, with as much of its report as fits."""
+    marker, report, _ = ending
+    plain = report._replace(traceback=None)
+    brief = plain._replace(error=plain.error and plain.error[:BRIEF_ERROR])
+    outcome: bool | Exception = False
+    for each in dict.fromkeys((report, plain, brief)):
+        letter = dead_letters.encode(each, marker.record, payload)
+        draft = removing().then(put(queue.keys.failed + marker.job_id, letter))
         (outcome,) = yield from queue.commit_moves([draft], deadline)
         if isinstance(outcome, bool):
-            if outcome and job:
-                jobs_logger().warning("the job %s is now a dead letter", key)
-            return outcome
-    # The dead letter does not fit, even without its traceback. Delay the job, so that it does not
-    # block the queue. The worker that takes it next tries again to store the dead letter.
-    jobs_logger().warning("the dead letter of %s does not fit: %s", key, str(outcome))
-    counted = marker.record._replace(attempts=marker.record.attempts + 1)
-    postponing = yield from transaction(queue, Requeue(marker, counted, POSTPONEMENT), deadline)
-    return (yield from queue.commit_moves([postponing], deadline))[0]
-
-
-def _after_refusal(queue: Queue, ending: Ending, deadline: float | None) -> Plan[bool | Exception]:
-    """Handle an ending whose Txn's conditions failed.
-
-    Either the job was put again, and is requeued here with its attempts reset, or its marker was
-    moved or deleted, so that this worker no longer has the job.
-    """
-    marker = ending.marker
-    while name := marker.record.name:
-        delay_key = queue.keys.delay + marker.job_id
-        reads = get(marker.key), get(delay_key), get(queue.keys.name + name)
-        running, delay, named = yield from queue.read(*reads, deadline=deadline)
-        if not running or running[0].mod_revision != marker.revision:
             break
-        record = Record(name=name, old_key=marker.record.old_key)
-        due = layout.time_in(delay[0].value) if delay else 0
-        draft = Draft().when(mod_revision(marker.key) == marker.revision)
-        draft.when(mod_revision(queue.keys.name + name) == (named[0].mod_revision if named else 0))
-        pairs = queue.keys.waiting(marker.job_id, record, due)
-        draft.then(delete(marker.key), *(put(*pair) for pair in pairs))
-        (outcome,) = yield from queue.commit_moves([draft], deadline)
+    if outcome is True:
+        jobs_logger().warning("the job %s is now a dead letter", quoted(queue.key_of(marker)))
+    return outcome
+
+
+def _store_lost(queue: Queue, ending: Ending, deadline: float | None) -> Plan[Stored | Exception]:
+    """If a lost job's handler has succeeded, end the job in whichever state it now is."""
+    if isinstance(ending, Requeue) or ending.guard is not None:
+        return Stored.LOST
+    if isinstance(ending, Failure) and not ending.report.has_succeeded:
+        return Stored.LOST
+    marker = ending.marker
+    while (found := (yield from removal.find(queue, marker.job_id, deadline))).has_value_of(marker):
+        if isinstance(ending, Success):
+            draft = found.removal().then(*_result(queue, ending))
+            (outcome,) = yield from queue.commit_moves([draft], deadline)
+        else:
+            payload = yield from found.payload(deadline)
+            outcome = yield from _write_letter(queue, ending, payload, found.vacating, deadline)
         if outcome is not False:
-            return outcome
-    if isinstance(ending, Success):
-        # This worker has lost the job, but its handler has succeeded. So that the work is not
-        # repeated, delete the job in whichever state it now is, unless it was put again.
-        also = Draft().when(*_not_put_again(queue, marker)).then(*_result(queue, ending))
-        yield from removal.remove_finished(queue, marker, also, deadline)
-    return False
+            return Stored.LOST if outcome is True else outcome
+    return Stored.LOST

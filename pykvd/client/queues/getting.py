@@ -1,7 +1,7 @@
 """The logic of `Queue.get`, which deletes a job in the same write that fetches it.
 
-If the caller times out, is cancelled or gets Ctrl-C before it has received the payload, the job is
-written back, so that it is not lost.
+If the caller is cancelled or gets Ctrl-C before it has received the payload, the job is written
+back, so that it is not lost.
 """
 
 from __future__ import annotations
@@ -41,21 +41,23 @@ def _remove(queue: Queue, search: Search, deadline: float | None) -> Plan[bytes 
         job = removed[0]
         # If the job was put with `name=`, delete the key that maps the name to the job. A failure
         # is harmless, because `put` ignores such a key if its job is gone.
-        if freeing := removal.freeing_name(queue, job.marker):
+        if freeing := removal.freeing_name(queue, job.marker.record.name, job.marker.job_id):
             with contextlib.suppress(errors.EtcdError):
                 yield from queue.commit_move(Draft().then(*freeing), deadline)
         return job.payload
 
     # Always pass a deadline to `finished`: only then does the blocking client run `remove` in
     # another thread, where Ctrl-C cannot lose a job that is already deleted.
-    deadline = deadline or queue.engine.deadline(None)
+    # The caller's timeout only limits the wait for a job. A take that was sent deletes its job, and
+    # a full quota might refuse to have that job back, so the take gets the time of a whole call.
+    deadline = max(deadline or 0, queue.engine.deadline(None))
     give_back = partial(_give_back, queue, removed)
     try:
         return (yield from finished(queue.engine, remove(), give_back, deadline))
     except errors.EtcdError:
         raise
     except TimeoutError:
-        raise TimeoutError("no item in time: the servers are slow") from None
+        raise TimeoutError("no job in time: the servers are slow") from None
 
 
 def _give_back(queue: Queue, removed: list[Taken], timeout: float) -> Plan[None]:

@@ -12,7 +12,7 @@ change of state *moves* the marker: one Txn deletes it and puts it into another 
 | `delay/ID`         | that TIME, so that `due/TIME/ID` can be found from the ID      |
 | `failed/ID`        | a dead letter: a line of JSON about the failure, then payload  |
 | `worker/WORKER`    | the worker's host, process ID and concurrency; has its lease   |
-| `name/NAME`        | the ID of the job that a producer has put with `name=NAME`     |
+| `name/NAME`        | the ID of the job or dead letter that has this name            |
 | `result/ID`        | what the job's handler has returned, with a time to live       |
 
 An ID is a priority in five digits, a slash, a TIME, and 15 random digits. A TIME is 19 digits of
@@ -30,12 +30,18 @@ from pykvd.common.etcd.queue_keys import DUE, FOLDER, READY, RUN, WORKER
 if TYPE_CHECKING:
     from pykvd.client.values import KeyValue
 
-FORMAT: Final = 1
-"""The number of the format of the JSON in markers, dead letters and workers' keys."""
+FORMAT: Final = 2
+"""The number of the format of the JSON in markers, dead letters and workers' keys.
+
+Format 2 only adds fields, which 0.16.0 ignores. A dead letter of format 1 has not kept its name.
+"""
+CANCELLED: Final = "cancelled"
+TIMED_OUT: Final = "timed out"
 MAX_PRIORITY: Final = 65_535
 NANOSECONDS: Final = 10**9
 PRIORITY_BYTES: Final = len(b"00000/")
 _TIME_DIGITS: Final = 19
+_NUMBER_END: Final = 2**63 - 1
 _ID: Final = re.compile(rb"\d{5}/\d{34}")
 
 
@@ -74,6 +80,8 @@ class Keys:
 
     def waiting(self, job_id: bytes, record: Record, due: int = 0) -> list[tuple[bytes, bytes]]:
         """The keys and values that make a job ready, or delayed until the time `due`."""
+        if record.awaits:
+            record = record._replace(awaits=None, taken=0)
         if not due:
             return [(self.ready + job_id, record.encode())]
         return [(self.due_at(due, job_id), record.encode()), (self.delay + job_id, time_text(due))]
@@ -94,6 +102,16 @@ class Record(NamedTuple):
     """If 0.15.0 or earlier stored the job, under the key `NAME/ITEM`, that ITEM; see `old_jobs`."""
     since: int = 0
     """When the job became ready, in Unix nanoseconds; 0 means the TIME in its ID."""
+    revised: int = 0
+    """If `put_back` has given the job another value, the revision of that dead letter."""
+    error: str | None = None
+    """The error of a job that has failed for good, but whose dead letter has not fitted yet."""
+    has_succeeded: bool = False
+    """With `error`: whether only the job's result could not be stored."""
+    awaits: str | None = None
+    """CANCELLED or TIMED_OUT, if the marker stays only to keep the name until a handler ends."""
+    taken: int = 0
+    """With `awaits`: the revision of the take, which the marker's own revision no longer is."""
 
     def encode(self) -> bytes:
         """The marker's value."""
@@ -111,6 +129,11 @@ class Record(NamedTuple):
             bytes_in(found, "name"),
             bytes_in(found, "old_key"),
             number_in(found, "since"),
+            number_in(found, "revised"),
+            text_in(found, "error"),
+            found.get("has_succeeded") is True,
+            text_in(found, "awaits"),
+            number_in(found, "taken"),
         )
 
 
@@ -125,6 +148,15 @@ class Marker(NamedTuple):
     revision: int
     """The marker's `mod_revision`; a Txn that moves the marker requires it to be unchanged."""
     record: Record
+
+    @property
+    def taken(self) -> int:
+        """The revision at which a worker took the job; it identifies the attempt."""
+        return self.record.taken or self.revision
+
+    def awaiting(self, reason: str) -> tuple[bytes, bytes]:
+        """The key and the new value of a running job's marker, once only its name is kept."""
+        return self.key, self.record._replace(awaits=reason, taken=self.taken).encode()
 
 
 def encode_fields(fields: dict[str, Any]) -> bytes:
@@ -147,8 +179,9 @@ def decode_fields(data: bytes) -> dict[str, object]:
 
 
 def number_in(fields: dict[str, object], name: str) -> int:
-    """A numeric field; 0 if it is missing."""
-    return value if isinstance(value := fields.get(name), int) else 0
+    """A numeric field; 0 if it is missing or damaged."""
+    value = fields.get(name)
+    return value if type(value) is int and 0 <= value < _NUMBER_END else 0
 
 
 def text_in(fields: dict[str, object], name: str) -> str | None:

@@ -5,7 +5,7 @@ to sort after all stored IDs of its priority, so the order does not depend on th
 The exception is `Producer.operation`, which cannot read the queue, and uses its host's clock.
 
 A job may have a *name*, which no other job of the queue has: the key `name/NAME` holds that job's
-ID. A job's *marker* is the key that holds its state (see `layout`).
+ID. Each put of a value rewrites that key, so its revision tells which value is the newest.
 """
 
 from __future__ import annotations
@@ -19,8 +19,7 @@ from pykvd.client.core import methods
 from pykvd.client.core.engine import prefix_of
 from pykvd.client.inputs import arguments
 from pykvd.client.queues import layout
-from pykvd.client.queues.layout import NANOSECONDS, NEW, Record
-from pykvd.client.queues.queue import Queue, delay_seconds
+from pykvd.client.queues.layout import NANOSECONDS, NEW, Marker, Record
 from pykvd.client.recipes.keys import new_keys
 from pykvd.client.services import batches
 from pykvd.client.txn import (
@@ -42,6 +41,7 @@ if TYPE_CHECKING:
 
     from pykvd.client.core.steps import Plan
     from pykvd.client.inputs.arguments import Data
+    from pykvd.client.queues.queue import Queue
     from pykvd.common.clocks import Duration
     from pykvd.pb import rpc_pb2 as rpc
 
@@ -54,6 +54,19 @@ class Name(NamedTuple):
     job_id: bytes = b""
     has_job: bool = False
     """Whether the job with that ID exists."""
+    running: Marker | None = None
+    """If the job is gone but its handler has not ended yet, the marker that shows that."""
+
+
+def read_name(queue: Queue, name: bytes, deadline: float | None) -> Plan[Name]:
+    """Read who has a name."""
+    (found,) = yield from queue.read(get(queue.keys.name + name), deadline=deadline)
+    if not found:
+        return Name()
+    job_id = found[0].value
+    (job,) = yield from queue.read(get(queue.keys.job + job_id, keys_only=True), deadline=deadline)
+    running = [] if job else (yield from queue.running_markers(job_id, 0, deadline))
+    return Name(found[0].mod_revision, job_id, bool(job), next(iter(running), None))
 
 
 class Producer:
@@ -66,7 +79,7 @@ class Producer:
         self._priority = layout.priority_text(
             arguments.integer("priority", priority, 0, layout.MAX_PRIORITY)
         )
-        self._delay = delay_seconds("delay", delay)
+        self._delay = arguments.delay("delay", delay)
 
     def put(self, payload: Data, name: Data | None = None) -> Plan[bytes]:
         """Add a job, or update the one with this name; return its key."""
@@ -108,21 +121,12 @@ class Producer:
 
     def _put_named(self, data: bytes, name: bytes, deadline: float) -> Plan[bytes]:
         while True:
-            found = yield from self.read_name(name, deadline)
+            found = yield from read_name(self._queue, name, deadline)
             job_id, draft = yield from self.named(data, Record(name=name), found, deadline)
             if (yield from self._queue.commit(draft, deadline)):
                 return self._keys.job + job_id
             if self._engine.clock() >= deadline:
                 raise errors.DeadlineExceeded("others have kept changing the job with this name")
-
-    def read_name(self, name: bytes, deadline: float | None) -> Plan[Name]:
-        """Read who has a name."""
-        (found,) = yield from self._queue.read(get(self._keys.name + name), deadline=deadline)
-        if not found:
-            return Name()
-        reading = get(self._keys.job + found[0].value, keys_only=True)
-        (job,) = yield from self._queue.read(reading, deadline=deadline)
-        return Name(found[0].mod_revision, found[0].value, bool(job))
 
     def named(
         self,
@@ -136,29 +140,29 @@ class Producer:
     ) -> Plan[tuple[bytes, Draft]]:
         """Return the ID and the Txn that add or update the job with the name in `record`.
 
-        The Txn fails if the name's job has changed. A new job's payload gets the `lease`, and
-        `new_id` if that is given.
+        The Txn replaces the name's dead letter, and fails if the name's job has changed.
+        A new job's payload gets the `lease`, and its ID is `new_id` if that is given.
         """
         assert record.name is not None
         keys = self._keys
         if name.has_job:
             job_id = name.job_id
             draft = yield from self._updating(job_id, data, record, deadline)
+        elif name.running:
+            # The new value takes the place of the cancelled job, whose ending will requeue it.
+            job_id = name.job_id
+            due = yield from self._queue.due_after(self._delay, deadline)
+            draft = Draft().when(mod_revision(name.running.key) == name.running.revision)
+            draft.then(put(keys.job + job_id, data), put(keys.name + record.name, job_id))
+            draft.then(*([put(keys.delay + job_id, layout.time_text(due))] if due else []))
         else:
             due = yield from self._queue.due_after(self._delay, deadline)
             job_id = new_id or (yield from self._next_ids(1, deadline))[0]
             payload, *others = self._pairs(job_id, data, record, due)
             draft = Draft().then(put(*payload, lease=lease or None), *(put(*x) for x in others))
-            if name.job_id:
-                draft.when(version(keys.job + name.job_id) == 0)
+        if name.job_id and not name.has_job:
+            draft.when(version(keys.job + name.job_id) == 0).then(delete(keys.failed + name.job_id))
         return job_id, draft.when(mod_revision(keys.name + record.name) == name.revision)
-
-    def add(self, data: bytes, record: Record, also: Draft, deadline: float) -> Plan[bool]:
-        """Add a job in one Txn with `also`; False if the conditions of `also` fail."""
-        (job_id,) = yield from self._next_ids(1, deadline)
-        draft = Draft().then(*self._adding(job_id, data, record, 0).success)
-        draft.request.MergeFrom(also.request)
-        return bool((yield from self._queue.commit(draft, deadline)))
 
     def _updating(
         self, job_id: bytes, data: bytes, record: Record, deadline: float | None

@@ -1,8 +1,7 @@
 """A client's handle on one queue, with the reads and writes that the other modules build on.
 
-A job's *marker* is the key that holds its state (see `layout`). A *move* is a Txn that changes that
-state, and a worker *takes* a job by moving its marker. A *member* is a pykvd server; it can choose
-the jobs to take itself. With etcd the client chooses them, in a *plain Txn* (see `taking`).
+A *move* is a Txn that changes a job's state (see `layout`). A *member* is a pykvd server; it can
+choose the jobs to take itself. With etcd the client chooses them, in a *plain Txn* (see `taking`).
 """
 
 from __future__ import annotations
@@ -23,7 +22,6 @@ from pykvd.client.services import expiring, paging
 from pykvd.client.services.cancellation import bounded
 from pykvd.client.txn import Draft, get, nested, txn_result
 from pykvd.client.values import RangeResult
-from pykvd.common.clocks import in_seconds
 from pykvd.common.hints import with_hint
 from pykvd.common.levels import Level
 
@@ -34,7 +32,6 @@ if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
     from pykvd.client.txn import Operation
     from pykvd.client.values import KeyValue, TxnResult
-    from pykvd.common.clocks import Duration
 
 T = TypeVar("T")
 
@@ -154,6 +151,13 @@ class Queue:
                 return found
             paging.advance_page(request.request_range, page.kvs, PAGE)
 
+    def running_markers(
+        self, job_id: bytes, revision: int, deadline: float | None
+    ) -> Plan[list[Marker]]:
+        """Find a job's markers under `run/`; the workers' concurrency bounds the cost of that."""
+        running = yield from self.scan(self.keys.run, revision, deadline=deadline)
+        return [self.keys.marker(each) for each in running if each.key.endswith(job_id)]
+
     def commit(self, draft: Draft, deadline: float | None = None) -> Plan[TxnResult]:
         """Commit a Txn that, unlike one of `commit_move`, may not exceed the storage quota."""
         return waiting.commit(self.engine, draft, bounded(self.engine, deadline))
@@ -221,11 +225,3 @@ def does_not_fit(error: Exception) -> bool:
     """Whether a write was refused for its size or form, so that a smaller one may succeed."""
     is_refusal = isinstance(error, ValueError | errors.InvalidArgument | errors.ResourceExhausted)
     return is_refusal and not isinstance(error, errors.TooManyRequests)
-
-
-def delay_seconds(field: str, delay: Duration) -> float:
-    """Convert a delay to seconds, a negative one to 0. Raises TypeError or ValueError."""
-    seconds = in_seconds(delay)
-    if isinstance(seconds, int | float) and seconds <= 0:
-        return 0
-    return arguments.seconds(field, delay)

@@ -1,8 +1,7 @@
 """A worker's key and lease. While the key exists, other workers leave the worker's jobs alone.
 
-To *take* a job, a worker moves the job's *marker*, the key that holds its state (see `layout`),
-under its own prefix `run/WORKER/`. To *give back* a job is to make it wait again without counting
-an attempt. A worker *joins* by writing its key, and *leaves* by deleting it.
+To *give back* a job is to make it wait again without counting an attempt.
+A worker *joins* by writing its key, and *leaves* by deleting it.
 """
 
 from __future__ import annotations
@@ -18,6 +17,7 @@ from pykvd.client.core import methods
 from pykvd.client.core.identity import Extension
 from pykvd.client.core.origins import set_companion
 from pykvd.client.queues import endings, layout
+from pykvd.client.queues.endings import Stored
 from pykvd.client.recipes.keys import new_keys
 from pykvd.client.recipes.session import L, is_kept
 from pykvd.client.services import expiring, leases
@@ -152,7 +152,7 @@ class Registration(Generic[L]):
         found = yield from self._queue.scan(self.run, deadline=deadline)
         others = [self._queue.keys.marker(each) for each in found if each.key not in running]
         stored = yield from endings.store(self._queue, [*map(endings.given_back, others)], deadline)
-        return True in stored
+        return any(each in {Stored.AS_ASKED, Stored.PUT_AGAIN} for each in stored)
 
     def note_left(self, deadline: float | None = None) -> Plan[None]:
         """Call after deleting the worker's key; revokes its lease unless the servers do that."""

@@ -1,7 +1,7 @@
 """Makes jobs ready again: delayed jobs that are due, jobs of dead workers, and unmarked jobs.
 
-A job's *marker* is the key that holds its state (see `layout`). A job is *unmarked* if it lacks
-one, as after `pykvctl import`. A worker is *dead* once its lease has ended, which deletes its key.
+A job is *unmarked* if it lacks its marker (see `layout`), as after `pykvctl import`.
+A worker is *dead* once its lease has ended, which deletes its key.
 
 A queue has no process of its own, so every client that looks for jobs reads the queue's state (a
 *survey*) and does this upkeep. Each write is conditional on what the client has read, so any number
@@ -12,11 +12,11 @@ from __future__ import annotations
 
 import contextlib
 from collections import defaultdict
-from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from pykvd.client import errors
 from pykvd.client.queues import endings, layout
+from pykvd.client.queues.endings import Stored
 from pykvd.client.queues.layout import Record
 from pykvd.client.queues.queue import MOVES_AT_ONCE
 from pykvd.client.txn import Draft, delete, get, lease_of, mod_revision, put, version
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from pykvd.client.queues.layout import Marker
     from pykvd.client.queues.queue import Queue
     from pykvd.client.txn import Operation
-    from pykvd.client.values import KeyValue, RangeResult
+    from pykvd.client.values import RangeResult
 
 DUE_AT_ONCE: Final = 4 * MOVES_AT_ONCE
 
@@ -51,9 +51,9 @@ class Survey(NamedTuple):
     running: RangeResult
     workers: RangeResult
     others: list[RangeResult]
-    """The results of the extra reads that were passed to `survey` or `outline` as `others`."""
+    """The results of the extra reads that were passed to `outline` as `others`."""
     deleted: frozenset[bytes] = frozenset()
-    """The markers that `survey` has left out, because their jobs' keys were deleted."""
+    """The markers that `deleted_jobs` has left out, because their jobs' keys were deleted."""
 
     @property
     def markers(self) -> int:
@@ -64,34 +64,6 @@ class Survey(NamedTuple):
     def has_unmarked_jobs(self) -> bool:
         """Whether there are more jobs than markers."""
         return self.jobs.count > self.markers
-
-
-def survey(queue: Queue, deadline: float | None, *others: Operation) -> Plan[Survey]:
-    """Read a queue's state, leaving out the markers of deleted jobs; raises Compacted.
-
-    If a user deletes a job's key directly, its marker stays until a worker tries to take the job.
-    Finding such markers means reading all keys of the queue, so that is done only if markers
-    outnumber jobs.
-    """
-    seen = yield from outline(queue, deadline, *others)
-    if seen.markers <= seen.jobs.count:
-        return seen
-    keys = queue.keys
-    jobs, markers = yield from _jobs_and_markers(queue, seen.jobs.revision)
-    deleted = frozenset(each.key for each in markers if each.job_id not in jobs)
-
-    def without_deleted(found: RangeResult, start: bytes, end: bytes) -> RangeResult:
-        count = found.count - sum(start <= key < end for key in deleted)
-        return replace(found, kvs=[each for each in found if each.key not in deleted], count=count)
-
-    later = keys.due_at(seen.now + 1)
-    return seen._replace(
-        ready=without_deleted(seen.ready, keys.ready, prefix_end(keys.ready)),
-        due=without_deleted(seen.due, keys.due, later),
-        delayed=without_deleted(seen.delayed, later, prefix_end(keys.due)),
-        running=without_deleted(seen.running, keys.run, prefix_end(keys.run)),
-        deleted=deleted,
-    )
 
 
 def outline(
@@ -173,11 +145,11 @@ def free_abandoned(
     If a worker had several jobs, one of them may have killed it. So each gets a random delay of up
     to `spread` seconds, which makes it unlikely that the harmless jobs run beside that one again.
     The markers in `running` are left alone: the caller still runs those jobs, although it has lost
-    its lease.
+    its lease. That does not go for a job that was cancelled or has timed out.
     """
     by_worker = defaultdict(list)
     for marker in (yield from abandoned(queue, seen, deadline)):
-        if marker.key not in running:
+        if marker.key not in running or marker.record.awaits:
             by_worker[marker.key.removesuffix(marker.job_id)].append(marker)
     requeued = []
     for markers in by_worker.values():
@@ -192,7 +164,8 @@ def free_abandoned(
     copies = [each.key for each in seen.workers if not each.lease]
     dropping = [Draft().when(lease_of(key) == 0).then(delete(key)) for key in copies]
     yield from queue.commit_moves(dropping, deadline)
-    return (yield from endings.store(queue, requeued, deadline))
+    stored = yield from endings.store(queue, requeued, deadline)
+    return [each if isinstance(each, Exception) else each is not Stored.LOST for each in stored]
 
 
 def mark_unmarked(queue: Queue) -> Plan[list[bool | Exception]]:
@@ -200,9 +173,11 @@ def mark_unmarked(queue: Queue) -> Plan[list[bool | Exception]]:
     keys = queue.keys
     (start,) = yield from queue.read(get(keys.job, count_only=True))
     with contextlib.suppress(errors.Compacted):
-        unmarked, markers = yield from _jobs_and_markers(queue, start.revision)
-        for marker in markers:
-            unmarked.pop(marker.job_id, None)
+        jobs = yield from queue.scan(keys.job, start.revision, keys_only=True)
+        unmarked = {each.key[len(keys.job) :]: each for each in jobs}
+        for prefix in (keys.ready, keys.due, keys.run):
+            for pair in (yield from queue.scan(prefix, start.revision, keys_only=True)):
+                unmarked.pop(keys.marker(pair).job_id, None)
         named = yield from queue.scan(keys.name, start.revision)
         names = {each.value: each.key[len(keys.name) :] for each in named}
         delays = yield from queue.scan(keys.delay, start.revision)
@@ -219,15 +194,3 @@ def mark_unmarked(queue: Queue) -> Plan[list[bool | Exception]]:
             drafts.append(draft.then(touch, *(put(*pair) for pair in pairs)))
         return (yield from queue.commit_moves(drafts))
     return []
-
-
-def _jobs_and_markers(
-    queue: Queue, revision: int
-) -> Plan[tuple[dict[bytes, KeyValue], list[Marker]]]:
-    """Read all jobs by their IDs, and all markers; both without values."""
-    keys = queue.keys
-    jobs = yield from queue.scan(keys.job, revision, keys_only=True)
-    markers: list[Marker] = []
-    for prefix in (keys.ready, keys.due, keys.run):
-        markers += map(keys.marker, (yield from queue.scan(prefix, revision, keys_only=True)))
-    return {each.key[len(keys.job) :]: each for each in jobs}, markers

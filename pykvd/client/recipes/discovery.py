@@ -48,7 +48,11 @@ def find_keys(engine: Engine, prefix: bytes, pattern: re.Pattern[bytes], since: 
         if not (page.more and pairs):
             break
         paging.advance_page(request, pairs[-paging.FIRST_PAGE :], PAGE)
-        if place := queue_place(pairs[-1].key):
+        if (place := queue_place(pairs[-1].key)) and (place.id or _has_jobs(found, place.queue)):
             request.key = prefix_end(place.queue + FOLDER)
             request.limit = min(request.limit, paging.FIRST_PAGE * paging.GROWTH)
     return Found(found, revision)
+
+
+def _has_jobs(keys: set[bytes], queue: bytes) -> bool:
+    return any(place.id and place.queue == queue for place in map(queue_place, keys) if place)

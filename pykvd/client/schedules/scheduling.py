@@ -75,7 +75,10 @@ class Schedule(Generic[L]):
         attempts: int | None,
         session: Session[L],
         stop: Signal | None,
+        *,
+        store_messages: bool = False,
     ) -> None:
+        self._store_messages = arguments.flag("store_messages", store_messages)
         self._keys = Keys(name)
         self._what = f"the schedule {quoted(self._keys.name)}"
         self._periods = periods
@@ -312,7 +315,7 @@ class Schedule(Generic[L]):
             self._shown(retry_at),
             exc_info=failure,
         )
-        run = replace(run, error=error_text(failure))
+        run = replace(run, error=error_text(failure, store_messages=self._store_messages))
         failed = replace(attempt, run=run, pause=pause, retry_at=self._local(retry_at))
         yield from self._store_attempt(replace(failed, previous=None))
 

@@ -884,6 +884,7 @@ class Client:
         *,
         tz: tzinfo = UTC,
         attempts: int | None = None,
+        store_messages: bool = False,
         stop: Signal | None = None,
     ) -> None:
         """Run `function` once in each period, however many processes make this call.
@@ -901,6 +902,7 @@ class Client:
                 that holds while this run has the schedule's lock.
             tz: the time zone of the cron expression, and of the period's start.
             attempts: the most runs in one period, by all processes, including crashed runs.
+            store_messages: store the message of a failed run's exception, not only its type.
             stop: an event that makes this call return. A run that has begun is finished first.
 
         """
@@ -908,7 +910,14 @@ class Client:
         from pykvd.client.schedules.scheduling import TTL, Schedule  # noqa: PLC0415
 
         functions.check("function", function)
-        schedule = Schedule(name, Periods(when, tz), attempts, self._session(TTL), stop)
+        schedule = Schedule(
+            name,
+            Periods(when, tz),
+            attempts,
+            self._session(TTL),
+            stop,
+            store_messages=store_messages,
+        )
         schedules.schedule(self._runner, schedule, function)
 
     def register(

@@ -13,9 +13,10 @@ from typing import TYPE_CHECKING
 from pykvd.client.core.misuse import quoted
 from pykvd.client.inputs import arguments
 from pykvd.client.locks.acquisitions import Acquisitions, Block
-from pykvd.client.queues import claim, dead_letters, getting, inspection, queue, removal, results
-from pykvd.client.queues.endings import RetryPolicy
+from pykvd.client.queues import claim, getting, inspection, putting_back, queue, removal, results
 from pykvd.client.queues.producing import Producer
+from pykvd.client.queues.retries import RETRY_DELAY, RetryPolicy
+from pykvd.client.queues.runs import Judge
 from pykvd.client.queues.worker import TTL, Worker
 from pykvd.client.runtime.log import logger
 from pykvd.client.runtime.statements import Statement, with_statement
@@ -31,7 +32,8 @@ if TYPE_CHECKING:
     from pykvd.client.inputs.arguments import Data
     from pykvd.client.locks.acquisitions import OnLost
     from pykvd.client.queues.endings import Ending
-    from pykvd.client.queues.worker import Run
+    from pykvd.client.queues.results import JobStatus
+    from pykvd.client.queues.runs import Run
     from pykvd.client.recipes.session import Session
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.runner import Runner
@@ -62,14 +64,14 @@ class Claim:
     ) -> None:
         self._acquisitions = Acquisitions(
             Acquisition,
-            lambda: Acquisition(runner, claim.Claim(jobs, session, policy)),
+            lambda: Acquisition(runner, claim.Claim(jobs, session, policy), ends_with_lease=True),
             advice="call `claim` anew for each job",
         )
         self._runner = runner
         self._queue = jobs
         self._timeout = timeout
         self._blocking = arguments.flag("blocking", blocking)
-        self._block = Block(f"the claim of an item of {quoted(jobs.name)}", None, on_lost)
+        self._block = Block(f"the claim of a job of {quoted(jobs.name)}", None, on_lost)
 
     def __repr__(self) -> str:
         return f"<Claim of {self._queue.name!r}>"
@@ -114,7 +116,7 @@ class Claim:
         """
         use = self._acquisitions.current()
         if not use.recipe.has_job:
-            raise RuntimeError("the claim has no item")
+            raise RuntimeError("the claim has no job")
         use.end(use.recipe.give_back())
         if use.recipe.was_lost:
             self._block.lost(failed=False)
@@ -176,7 +178,10 @@ class Job:
         return f"<Job {self.key!r}, attempt {self.attempt}>"
 
     def held(self) -> Condition:
-        """A condition for transactions that holds while this attempt has the job."""
+        """A condition for transactions that holds while this attempt has the job.
+
+        Once a handler has used this or `progress`, its success counts only while it has the job.
+        """
         return self._run.held()
 
     def progress(self, value: Data) -> bool:
@@ -210,6 +215,7 @@ class _Taking:
         retry_delay: Duration | Callable[[int], Duration] = 10,
         job_timeout: Duration | None = None,
         result_ttl: Duration | None = None,
+        store_messages: bool = False,
         burst: bool = False,
         stop: Signal | None = None,
     ) -> None:
@@ -226,21 +232,22 @@ class _Taking:
             attempts: how often a job is tried before it becomes a dead letter; see `failed`.
             retry_delay: seconds until the next attempt, or a function of the failed one's number.
             job_timeout: seconds after which an attempt has failed. A coroutine is cancelled. A
-                handler's thread keeps running; `work` raises RuntimeError once 20 such threads are
-                alive.
+                handler's thread keeps running, and its success still counts; `work` raises
+                RuntimeError once 20 such threads are alive.
             result_ttl: store what the handler returns for so many seconds; see `result`.
+            store_messages: store exceptions' messages in dead letters, not only in the log.
             burst: return as soon as no job is ready, and this call is running none.
             stop: an event; once it is set, `work` finishes its running jobs and returns.
 
         """
         functions.check("handler", handler)
+        policy = RetryPolicy(arguments.integer("attempts", attempts, 1), retry_delay, RETRY_DELAY)
         worker = Worker(
             self._queue,
             self._session(TTL),
-            RetryPolicy(arguments.integer("attempts", attempts, 1), retry_delay),
+            Judge(self._queue, policy, result_ttl, store_messages=store_messages),
             concurrency=concurrency,
             job_timeout=job_timeout,
-            result_ttl=result_ttl,
             burst=burst,
             stop=stop,
         )
@@ -255,12 +262,20 @@ class _Taking:
         deadline = arguments.deadline(timeout)
         return self._runner.run(results.wait(self._queue, arguments.key("key", key), deadline))
 
+    def status(self, key: Data) -> JobStatus:
+        """The state of the job with this key.
+
+        It is `"waiting"`, `"delayed"`, `"claimed"`, `"failed"`, `"done"` or `"unknown"`. A finished
+        job is `"done"` only while its result is kept: without `result_ttl` it is `"unknown"`.
+        """
+        return self._runner.run(results.status(self._queue, arguments.key("key", key)))
+
     def get(self, timeout: Duration | None = None, *, blocking: bool = True) -> bytes:
         """Remove the first job that is neither claimed nor delayed and return it, or wait for one.
 
         It is delivered at most once: a job is lost if the process, or the connection, dies at
         that moment. Raises QueueEmpty after `timeout`; with `blocking=False`, at once if no job
-        is free.
+        is free. The timeout limits the wait for a job, but not the call that takes one.
         """
         deadline = arguments.deadline(timeout)
         blocking = arguments.flag("blocking", blocking)
@@ -304,22 +319,24 @@ class _Taking:
     def failed(self, *, limit: int = 0) -> list[DeadLetter]:
         """The jobs that have used up their attempts, or `limit` of them.
 
-        Delete a dead letter's key to drop it.
+        `cancel(letter.key)` drops a dead letter.
         """
         limit = arguments.integer("limit", limit, 0)
         return self._runner.run(inspection.failed(self._queue, limit))
 
     def put_back(self, item: KeyValue) -> bool:
-        """Requeue a dead letter as a new job, with the same `name` and its attempts reset.
+        """Make a dead letter a job again, with its old key and place, and its attempts reset.
 
-        Returns False, and changes nothing, if it is gone or a newer job has its name.
+        Returns False if the letter is gone, or its job has been put back and has failed again.
+        Of several letters that 0.16.0 has stored for one name, only the newest runs again.
         """
-        return self._runner.run(dead_letters.put_back(self._queue, item))
+        return self._runner.run(putting_back.put_back(self._queue, item))
 
     def cancel(self, key: Data) -> bool:
         """Remove the job with this key, in any state; True if it was waiting or delayed.
 
-        A worker that has the job keeps running it, but has lost its claim.
+        A worker that has the job keeps running it, but has lost its claim. The job's name stays
+        in use until that handler has ended.
         """
         return self._runner.run(removal.cancel(self._queue, arguments.key("key", key)))
 
@@ -339,7 +356,7 @@ class Queue(_Taking):
         """Add a job, which workers get after `delay` at the earliest; returns its key.
 
         If a job with this `name` exists, the put replaces its value and delay and resets its
-        attempts; if it is running, it runs again afterwards.
+        attempts; if it is running, it runs again afterwards. The put also replaces a dead letter.
         """
         return self._runner.run(Producer(self._queue, 0, delay).put(value, name))
 

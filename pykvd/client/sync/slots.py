@@ -22,7 +22,8 @@ from pykvd.client.runtime.threads import Job
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pykvd.client.queues.worker import Run, Worker
+    from pykvd.client.queues.runs import Run
+    from pykvd.client.queues.worker import Worker
     from pykvd.client.sync.lease import Lease
     from pykvd.client.sync.runner import Runner
 

@@ -57,7 +57,7 @@ def test_a_repeatedly_failing_queue_item_is_dead_lettered_and_can_be_requeued(
     assert [fail(queue, attempts=2) for _ in range(2)] == [b"bad", b"bad"]
     assert fail(queue, retry_delay=600) == b"slow"
     (aside,) = queue.failed()
-    with pytest.raises(ValueError, match="not a failed item of this queue"):
+    with pytest.raises(ValueError, match="not a dead letter of this queue"):
         view.queue("other").put_back(aside)
     assert (queue.put_back(aside), queue.put_back(aside), queue.failed()) == (True, False, [])
     for expected in (b"good", b"bad"):
@@ -78,7 +78,7 @@ def test_queue_claim_skips_a_delayed_job_and_can_be_the_condition_of_a_transacti
         assert (item, claim.attempt, view.get(claim.key).value) == (b"now", 1, b"now")
         assert view.txn().when(claim.held()).then(put("result", "")).commit()
     for take in (lambda: queue.get(blocking=False), claim.__enter__):
-        with pytest.raises(TimeoutError, match="no item is free"):
+        with pytest.raises(TimeoutError, match="no job is free"):
             take()
 
 

@@ -223,7 +223,7 @@ def test_claimed_queue_items_are_redelivered_on_failure_and_deleted_on_success(
     def fail() -> None:
         with queue.claim() as first, queue.claim(timeout=10) as second:
             assert (first, second) == (b"a", b"b")
-            with pytest.raises(TimeoutError, match="no item"), queue.claim(timeout=0.1):
+            with pytest.raises(TimeoutError, match="no job"), queue.claim(timeout=0.1):
                 pass
             raise ZeroDivisionError
 
@@ -240,7 +240,7 @@ def test_timeout_errors_of_watches_queues_and_barriers_name_what_was_awaited(
 ) -> None:
     with client.watch(name) as watch, pytest.raises(TimeoutError, match=r"no event within 0.1 s"):
         watch.get(timeout=0.1)
-    with pytest.raises(TimeoutError, match="no item"):
+    with pytest.raises(TimeoutError, match="no job"):
         client.queue(name).get(timeout=0.1)
     client.barrier(name).hold()
     with pytest.raises(TimeoutError, match="barrier was not opened"):

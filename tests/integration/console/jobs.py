@@ -9,4 +9,4 @@ def fail(queue, *payloads, **options):
 
     for payload in payloads:
         queue.put(payload, **options)
-    queue.work(handler, attempts=1, burst=True)
+    queue.work(handler, attempts=1, burst=True, store_messages=True)

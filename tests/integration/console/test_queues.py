@@ -148,7 +148,11 @@ def test_schedules_show_their_last_and_next_run(tab, client):
 
     stop = Event()
     threads = [
-        Thread(target=client.schedule, args=(name, timedelta(days=1), job), kwargs={"stop": stop})
+        Thread(
+            target=client.schedule,
+            args=(name, timedelta(days=1), job),
+            kwargs={"stop": stop, "store_messages": True},
+        )
         for name, job in (("plans/good", lambda *_: None), ("plans/bad", broken))
     ]
     for thread in threads:

@@ -80,7 +80,7 @@ def test_the_worker_example_goes_on_after_a_kill_and_a_bad_job_and_ends_at_sigte
     assert jobs.result(first, PATIENCE) == "done"
     wait_until(lambda: jobs.counts() == (0, 0, 0, 1), "both jobs", PATIENCE, pause=0.1)
     (bad,) = jobs.failed()
-    assert (bad.error.startswith("ValueError: invalid literal"), bad.pid) == (True, other.pid)
+    assert (bad.error.startswith("ValueError (the message"), bad.pid) == (True, other.pid)
 
     last = jobs.put("10")
     workers.wait_for(f"attempt 1 at {last.decode()}")

@@ -3,6 +3,8 @@
 import json
 import os
 import signal
+import subprocess
+import sys
 import threading
 from base64 import b64decode
 from contextlib import suppress
@@ -12,7 +14,7 @@ from uuid import uuid4
 import pytest
 
 import pykvd
-from pykvd.client.queues import dead_letters
+from pykvd.client.queues import putting_back
 from tests.harness import PYKVD, running
 from tests.harness.completion import offered
 from tests.harness.old_queues import item_key
@@ -80,7 +82,7 @@ def with_recorded_error(queue):
         raise ValueError("two\nlines")
 
     queue.put("bad")
-    queue.work(handler, attempts=1, stop=stop)
+    queue.work(handler, attempts=1, stop=stop, store_messages=True)
     return queue
 
 
@@ -107,7 +109,7 @@ def test_queue_retry_requeues_a_single_item_by_the_key_that_queue_failed_prints(
     assert b"dead letters (1) of 0.15.0" in run_cli(["queue", "failed", name], cli.environ)[1]
     with_failed(queue, "stays")
     key = cli.lines("queue", "failed", name)[0][0]
-    assert cli("queue", "retry", name, key) == "put back 1 item\n"
+    assert cli("queue", "retry", name, key) == "put back 1 job\n"
     assert (drained(queue), queue.counts().failed) == ([b"by hand"], 1)
     assert cli.fails("queue", "retry", name, key)[1] == 1
 
@@ -117,14 +119,14 @@ def test_queue_retry_accepts_keys_printed_by_queue_failed_with_hex(cli, client, 
     assert r"\x61\x62" in cli("queue", "failed", name, "--hex", "-wtable")
     ((key, value),) = cli.lines("queue", "failed", name, "--hex")
     assert (key[:9], value) == (r'"\x71\x75', r'"\x61\x62"')
-    assert cli("queue", "retry", name, key) == "put back 1 item\n"
+    assert cli("queue", "retry", name, key) == "put back 1 job\n"
 
 
 @pytest.mark.parametrize(("limit", "more"), [(0, False), (1, True), (2, False)])
 def test_queue_failed_with_a_limit_says_when_items_were_omitted(cli, client, name, limit, more):
     with_failed(client.queue(name), "a", "b")
     words = ["queue", "failed", name, f"--limit={limit}"]
-    assert (b"of 2 failed items" in run_cli(words, cli.environ)[1]) == more
+    assert (b"of 2 dead letters" in run_cli(words, cli.environ)[1]) == more
     shown = json.loads(cli(*words, "-wjson"))
     assert (shown["count"], shown["more"]) == (2, more)
 
@@ -144,22 +146,22 @@ def test_queue_failed_truncates_long_values_only_on_a_terminal(cli, client, name
 def test_an_interrupted_queue_retry_reports_how_many_items_it_requeued(
     cli, client, name, monkeypatch
 ):
-    queue, put_back = with_failed(client.queue(name), "a", "b", "c"), dead_letters.retry
+    queue, put_back = with_failed(client.queue(name), "a", "b", "c"), putting_back.retry
     last = queue.failed()[-1].key
 
-    def interrupted(stored, key):
+    def interrupted(stored, key, **options):
         if key == last:
             signal.raise_signal(signal.SIGINT)
-        return put_back(stored, key)
+        return put_back(stored, key, **options)
 
-    monkeypatch.setattr(dead_letters, "retry", interrupted)
+    monkeypatch.setattr(putting_back, "retry", interrupted)
     # The program runs without Python's handler, so the command needs its own.
     before = signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
         out, told, status = run_cli(["queue", "retry", name, "--all"], cli.environ)
     finally:
         signal.signal(signal.SIGINT, before)
-    assert (out, status, queue.counts().failed) == (b"put back 2 items\n", 130, 1)
+    assert (out, status, queue.counts().failed) == (b"put back 2 jobs\n", 130, 1)
     assert b"run the command again" in told
 
 
@@ -173,28 +175,28 @@ def test_queue_retry_preserves_the_priority_of_failed_items(cli, client, name):
         queue.put(str(priority), priority)
     queue.put("5", 5)
     assert json.loads(cli("queue", "retry", name, "--all", "-wjson")) == {"retried": 3}
-    assert drained(queue) == [b"1", b"failed 1", b"3", b"5", b"failed 5", b"failed 7", b"9"]
+    assert drained(queue) == [b"failed 1", b"1", b"3", b"failed 5", b"5", b"failed 7", b"9"]
 
 
 def test_queue_retry_all_requeues_each_failed_job_only_once_even_if_it_fails_again(
     cli, client, name, monkeypatch
 ):
     values = [b"%d" % number for number in range(40)]  # more than a page
-    queue, put_back = with_failed(client.queue(name), *values), dead_letters.retry
+    queue, put_back = with_failed(client.queue(name), *values), putting_back.retry
     dropped = queue.failed()[5].key
     again = {each.key for each in queue.failed(limit=3)}
 
-    def beside_a_worker(stored, key):
-        done = yield from put_back(stored, key)
+    def beside_a_worker(stored, key, **options):
+        done = yield from put_back(stored, key, **options)
         if key in again:
             fail(queue)
             client.delete(dropped)
             client.compact(client.put("other", "").revision)
         return done
 
-    monkeypatch.setattr(dead_letters, "retry", beside_a_worker)
+    monkeypatch.setattr(putting_back, "retry", beside_a_worker)
     assert len(cli.lines("queue", "failed", name)) == 40
-    assert cli("queue", "retry", name, "--all") == "put back 39 items\n"
+    assert cli("queue", "retry", name, "--all") == "put back 39 jobs\n"
     assert [item.value for item in queue.failed()] == values[:3]
     assert drained(queue) == values[3:5] + values[6:]
 
@@ -221,9 +223,9 @@ def test_queue_commands_with_invalid_arguments_fail_and_write_nothing(cli, clien
         (["retry", "--all"], "either a key or --all"),
         (["retry", name], "either a key or --all"),
         (["retry", name, key, "--all"], "either a key or --all"),
-        (["retry", name, ""], "no failed item"),
-        (["retry", name, "data"], "no failed item"),
-        (["retry", "other", key], "no failed item"),
+        (["retry", name, ""], "no dead letter"),
+        (["retry", name, "data"], "no dead letter"),
+        (["retry", "other", key], "no dead letter"),
         (["retry", name, '"\\q"'], "escape"),
         (["retry", name, "--all", "-wfields"], "not supported"),
         (["retry", name, "--all", "-wprotobuf"], "not supported"),
@@ -257,7 +259,7 @@ def test_queue_retry_all_stops_at_a_prefix_quota_and_reports_how_many_jobs_it_re
         assert b'"jobs#/"' in told
         place = "jobs", "--namespace=/shop/"
         out, told, status = run_cli(["queue", "retry", *place, "--all"], cli.environ)
-        assert (out, status) == (b"put back 2 items\n", 1)
+        assert (out, status) == (b"put back 2 jobs\n", 1)
         assert b"No room in the quota" in told
         assert cli("queue", "status", *place) == "waiting\t2\nclaimed\t0\ndelayed\t0\nfailed\t1\n"
 
@@ -278,6 +280,7 @@ def test_queue_subcommands_tab_complete():
         "cancel",
         "failed",
         "retry",
+        "metrics",
     ]
 
 
@@ -359,13 +362,12 @@ def test_queue_put_adds_a_job_whose_key_queue_cancel_takes(cli, client, name):
     assert (drained(queue), sum(queue.counts())) == ([b"final", b"last"], 0)
 
 
-def test_queue_retry_all_keeps_a_dead_letter_whose_name_has_a_newer_job(cli, client, name):
+def test_queue_retry_all_drops_a_dead_letter_of_0_16_whose_name_has_a_newer_job(cli, client, name):
     queue = client.queue(name)
-    queue.put("old", name="doc")
-    fail(queue)
+    client.put(f"{name}#/failed/00000/{1:034}", '{"format":1,"name":"doc"}\nold')
     queue.put("new", name="doc")
     out, told, _ = run_cli(["queue", "retry", name, "--all"], cli.environ)
-    assert (out, b"newer jobs have their names: 1" in told) == (b"put back 0 items\n", True)
+    assert (out, b"names have newer values: 1" in told) == (b"put back 0 jobs\n", True)
     assert drained(queue) == [b"new"]
 
 
@@ -387,3 +389,30 @@ def test_a_name_with_a_final_slash_is_the_same_queue_as_in_the_program(cli, clie
     queue = getattr(client, kind)(f"{name}/")
     cli("queue", "put", f"{name}/", "job")
     assert drained(queue) == [b"job"]
+
+
+def test_queue_show_says_that_a_name_waits_for_a_handler(cli, client, name):
+    queue = client.queue(name)
+    key = queue.put("", name="doc")
+    with queue.claim(on_lost="ignore"):
+        queue.cancel(key)
+        assert "cancelled; its name waits for the handler" in cli("queue", "show", name)
+
+
+def test_queue_retry_all_skips_the_jobs_whose_handlers_had_succeeded(cli, client, name):
+    queue = with_failed(client.queue(name), "failed")
+    queue.put("succeeded")
+    queue.work(lambda _: {}, result_ttl=60, burst=True)
+    out, told, _ = run_cli(["queue", "retry", name, "--all"], cli.environ)
+    assert (out, b"had succeeded: 1" in told) == (b"put back 1 job\n", True)
+    cli("queue", "retry", name, queue.failed()[0].key.decode())
+    assert drained(queue) == [b"failed", b"succeeded"]
+
+
+def test_queue_put_stops_reading_at_the_request_limit(cli, name):
+    with open("/dev/zero", "rb") as endless:
+        command = sys.executable, "-m", "pykvctl", "queue", "put", name
+        done = subprocess.run(
+            command, stdin=endless, capture_output=True, env=cli.environ, timeout=60, check=False
+        )
+    assert (done.returncode, b"above the limit" in done.stderr) == (1, True)

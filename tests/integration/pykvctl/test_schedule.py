@@ -74,7 +74,9 @@ def test_status_shows_an_error_as_text_without_the_password_of_its_url(client, s
     def fail():
         raise OSError("smtp://shop:hunter2@mail\x1b[2J\n")
 
-    run_once(client, name, fail, attempts=1)
+    run_once(client, f"{name}/default", fail, attempts=1)
+    assert facts(schedule("status", f"{name}/default"))["error"].startswith("OSError (the message")
+    run_once(client, name, fail, attempts=1, store_messages=True)
     found = facts(schedule("status", name))
     assert found["error"] == r"OSError: smtp://***@mail\x1b[2J"
     assert (found["attempts"], found["last success"]) == ("1", "never")

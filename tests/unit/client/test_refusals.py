@@ -93,7 +93,7 @@ async def test_queue_put_back_rejects_anything_but_a_failed_item_of_that_queue(s
     await done(client.put("other", "v"))
     queue, other = client.queue("q"), await done(client.get("other"))
     await assert_refused(server, TypeError, "expected one of failed", lambda: queue.put_back(b"v"))
-    await assert_refused(server, ValueError, "not a failed item", lambda: queue.put_back(other))
+    await assert_refused(server, ValueError, "not a dead letter", lambda: queue.put_back(other))
 
 
 class Etcd:

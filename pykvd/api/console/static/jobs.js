@@ -15,7 +15,9 @@ const LISTS = ["waiting", "delayed", "failed"];
 
 /** What a retry can do instead of putting a dead letter back, by the server's word for it. */
 const LEFT_OUT = {
-  changed: "Left out, because they are gone, have changed, or a newer job has their name:",
+  changed: "Left out, because they are gone or have changed:",
+  outdated: "Dropped, because a newer job has their name:",
+  newest: "The newest dead letter of the same name was put back, and the older ones were dropped:",
   succeeded: "Left out, because their handlers had succeeded; retry them singly to run them again:",
   doubtful: "No longer a dead letter, and probably put back by the attempt whose reply was lost:",
 };
@@ -127,7 +129,7 @@ const drop = (name, letter) => remove(name, letter, { title: "Drop", noun: "dead
 /** The step that puts back `letters`, each a `{key, revision}`, with the server's `method`. After an error it goes on with the rest. */
 function retrying(name, letters, method, content) {
   const total = counted(letters.length, "job");
-  const left = { changed: [], succeeded: [], doubtful: [] };
+  const left = { changed: [], outdated: [], newest: [], succeeded: [], doubtful: [] };
   let [at, retried, inDoubt] = [0, 0, 0];
   const write = async ({ signal, say }) => {
     try {
@@ -137,8 +139,8 @@ function retrying(name, letters, method, content) {
         const { key, revision } = letters[at];
         // A job has up to three keys, which lie near its dead letter.
         const outcome = await ask(method, { name, key, revision }, { adds: Array(3).fill([fromBase64(key), key.length]) });
-        if (outcome === "retried") retried += 1;
-        else left[inDoubt ? "doubtful" : outcome].push(fromBase64(key));
+        if (outcome === "retried" || outcome === "newest") retried += 1;
+        if (outcome !== "retried") left[inDoubt ? "doubtful" : outcome].push(fromBase64(key));
         inDoubt = 0;
       }
     } catch (error) {
@@ -147,7 +149,7 @@ function retrying(name, letters, method, content) {
       return { ...step, action: `Retry ${counted(letters.length - at, "job")}`, notice: signal.aborted ? progress : `${error.message} ${progress}` };
     }
     const done = `${counted(retried, "job")} put back${left.doubtful.length ? `, and probably ${count(left.doubtful.length)} more` : ""}.`;
-    return retried === letters.length ? { done } : { content: [paragraphs(done), Object.entries(left).map(([word, keys]) => names(LEFT_OUT[word], keys))] };
+    return retried === letters.length && !left.newest.length ? { done } : { content: [paragraphs(done), Object.entries(left).map(([word, keys]) => names(LEFT_OUT[word], keys))] };
   };
   const step = { content, action: `Retry ${total}`, write };
   return step;
@@ -163,7 +165,7 @@ function retryAll(name) {
     const letters = await load("letters", { name }, signal);
     if (!letters.length) return { content: paragraphs("No dead letter is left.") };
     const text = `This puts back the ${counted(letters.length, "dead letter")} that the queue has now, except those whose handlers had succeeded.`;
-    return retrying(name, letters, "retry", paragraphs(text, EFFECT));
+    return retrying(name, letters, "retry-unless-succeeded", paragraphs(text, EFFECT));
   };
   return act("Retry all dead letters?", { action: "Try again", read }, { wide: true });
 }

@@ -72,7 +72,7 @@ def test_each_claim_counts_as_an_attempt_unless_the_item_is_given_back(world, jo
                         )
                         await claim.give_back()
                         assert not await client.txn().when(claim.held()).commit()
-                        with pytest.raises(RuntimeError, match="has no item"):
+                        with pytest.raises(RuntimeError, match="has no job"):
                             await claim.give_back()
                         _ = 1 / (not raises)
             assert await work(queue, attempts=attempts, fails=attempt < 3) == (b"a", attempt)
@@ -152,7 +152,7 @@ def test_a_delayed_queue_item_is_delivered_when_due_and_does_not_block_later_ite
         await put("now")
         assert await take(queue, call, blocking=False) == b"now"
         writes = world.store.writes
-        with pytest.raises(TimeoutError, match="no item is free"):
+        with pytest.raises(TimeoutError, match="no job is free"):
             await take(queue, call, blocking=False)
         assert world.loop.time() - began < 1
         assert world.store.writes == writes

@@ -114,3 +114,32 @@ def test_conversion_reads_no_helper_keys_where_there_are_none(world, cost):
         used = await cost(client.queue("app/mail").work(done.append, concurrency=16, burst=True))
         assert len(done) == 100
         assert used.reads < 5 * 100
+
+
+@pytest.mark.parametrize("state", ["ready", "delayed"])
+def test_counts_reads_few_keys_of_a_backlog_from_which_a_job_was_deleted_by_hand(
+    world, cost, state
+):
+    @running(world)
+    async def _(client):
+        queue = client.priority_queue("q")
+        keys = {"ready": [], "delayed": []}
+        for priority in (1, 9):
+            keys["ready"] += await queue.put_many([""] * 400, priority)
+            keys["delayed"] += await queue.put_many([""] * 400, priority, delay=600)
+        await client.delete(keys[state][500])
+        used = await cost(queue.counts())
+        assert used.result == (800 - (state == "ready"), 0, 800 - (state == "delayed"), 0)
+        assert used.keys < 300
+
+
+def test_a_job_with_a_name_does_not_read_the_keys_of_all_workers(world, cost):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        others = {f"q#/worker/{number:034}": "" for number in range(100)}
+        await client.put_many(others, ttl=600)
+        for number in range(50):
+            await queue.put("", name=str(number))
+        used = await cost(queue.work(lambda _: None, burst=True))
+        assert used.keys < 20 * 100

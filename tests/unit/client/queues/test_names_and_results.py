@@ -79,22 +79,6 @@ def test_a_worker_that_has_lost_its_job_does_not_delete_a_newer_value_of_its_nam
         assert await work(queue, attempts=1) == (b"new", 1)
 
 
-def test_a_dead_letter_frees_its_name_and_put_back_never_overwrites_a_newer_job(world):
-    @running(world)
-    async def _(client):
-        queue = client.queue("q")
-        await queue.put("old", name=b"\xff")
-        await work(queue, fails=True, attempts=1)
-        await queue.put("new", name=b"\xff")
-        (letter,) = await queue.failed()
-        assert not await queue.put_back(letter)
-        assert (await queue.get(), await queue.failed()) == (b"new", [letter])
-        assert await queue.put_back(letter)
-        async with (claim := queue.claim()) as value:
-            assert (claim.name, value) == (b"\xff", b"old")
-        assert not world.store.keys(b"")
-
-
 @pytest.mark.parametrize("way", ["cancel", "delete"])
 def test_the_name_of_a_removed_job_is_free(world, way):
     @running(world)
@@ -141,7 +125,7 @@ def test_a_result_is_stored_by_the_write_that_finishes_its_job_and_expires(world
 
 @pytest.mark.parametrize(
     ("returned", "text"),
-    [(7, "expected bytes, str or None"), ("x" * 7000, "does not fit")],
+    [(7, "expected bytes, str or None"), ("x" * 7000, "above the limit")],
     ids=["type", "size"],
 )
 def test_a_result_that_cannot_be_stored_fails_only_its_job(world, returned, text):

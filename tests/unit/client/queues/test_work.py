@@ -51,7 +51,7 @@ def test_a_failing_job_is_retried_with_its_progress_and_then_records_its_error(w
         queue = await work_for(world, actor, 30, handler, ["bad", "good"], attempts=2)
         assert world.scheduler.now < 31.5
         (letter,) = await actor.do(queue.failed)
-        assert (letter.value, letter.error) == (b"half", "KeyError: 'no such user'")
+        assert (letter.value, letter.error.split()[0]) == (b"half", "KeyError")
         assert (letter.host, letter.pid) == (socket.gethostname(), os.getpid())
         assert await actor.do(queue.counts) == (0, 0, 0, 1)
         assert await actor.do(partial(queue.put_back, letter))
@@ -289,7 +289,7 @@ async def make_dead_letters(queue, *errors_raised):
         raise left.pop()
 
     await queue.put_many(["x"] * len(left))
-    await queue.work(handler, attempts=1, stop=stop)
+    await queue.work(handler, attempts=1, stop=stop, store_messages=True)
     return await queue.failed()
 
 
@@ -422,7 +422,7 @@ def test_work_raises_once_20_abandoned_threads_are_still_running(world, seconds,
         with pytest.raises(RuntimeError, match="20 handlers") if raises else nullcontext():
             await work_for(world, actor, 40, handler, [""] * 25, attempts=1, job_timeout=1)
         counts = await actor.do(actor.client.queue("q").counts)
-        assert counts == ((5, 0, 0, 20) if raises else (0, 0, 0, 25))
+        assert counts == ((5, 0, 0, 20) if raises else (0, 0, 0, 0))
 
     as_actor(world, "blocking", scenario)
 
@@ -517,7 +517,7 @@ def test_each_kind_of_failure_uses_an_attempt_and_the_worker_goes_on(handler, te
     async def _(client):
         queue = client.queue("q")
         await queue.put_many(["a", "b"])
-        await queue.work(handler, attempts=2, retry_delay=0, burst=True)
+        await queue.work(handler, attempts=2, retry_delay=0, burst=True, store_messages=True)
         for letter in await queue.failed():
             assert text in letter.error
             assert text in letter.traceback
@@ -560,8 +560,9 @@ def test_the_jobs_of_a_dead_worker_come_back_spread_over_the_retry_delay_and_a_l
 
 
 @pytest.mark.parametrize("rival", ["none", "has freed it", "has taken it"])
-def test_a_worker_that_loses_its_lease_joins_again_and_a_success_still_removes_its_job(
-    world, rival
+@pytest.mark.parametrize("is_guarded", [False, True])
+def test_a_worker_that_loses_its_lease_joins_again_and_only_an_unguarded_success_counts(
+    world, rival, is_guarded
 ):
     seen = []
 
@@ -569,25 +570,25 @@ def test_a_worker_that_loses_its_lease_joins_again_and_a_success_still_removes_i
     async def _(client):
         async def handler(job):
             seen.append(job.value)
-            if job.value == b"first":
-                guard = job.held()
-                assert await client.namespace("other/").txn().when(guard).commit()
+            if seen == [b"first"]:
+                guards = [job.held()] if is_guarded else []
+                assert await client.namespace("other/").txn().when(*guards).commit()
                 await client.delete("q#/worker/", prefix=True)
-                assert not await client.namespace("other/").txn().when(guard).commit()
                 await asyncio.sleep(1)
                 if rival != "none":
                     await (claim := queue.claim(on_lost="ignore")).__aenter__()
-                    assert not await client.txn().when(guard).commit()
                     if rival == "has freed it":
                         await claim.give_back()
-                assert not await job.progress("")
+                if is_guarded:
+                    assert not await client.namespace("other/").txn().when(*guards).commit()
+                    assert not await job.progress("")
 
         queue = client.queue("q")
         await queue.put_many(["first", "second"])
-        await queue.work(handler, burst=True, attempts=2)
-        assert await queue.counts() == (0, 0, 0, 0)
-
-    assert seen == [b"first", b"second"]
+        await queue.work(handler, burst=True, attempts=3)
+        is_rivals = is_guarded and rival == "has taken it"
+        assert await queue.counts() == (0, is_rivals, 0, 0)
+        assert sorted(seen) == [b"first"] * (1 + (is_guarded and not is_rivals)) + [b"second"]
 
 
 def test_a_full_store_is_drained():
@@ -611,7 +612,7 @@ def test_a_traceback_that_does_not_fit_is_left_out_and_the_other_endings_are_sto
         queue = client.queue("q")
         await queue.put_many(["x" * 4000, "small"])
         await queue.work(
-            lambda _: raising(OSError("y" * 900)), attempts=1, concurrency=2, burst=True
+            lambda _: raising(GiveUp("y" * 900)), attempts=1, concurrency=2, burst=True
         )
         large, small = await queue.failed()
         assert (len(large.value), large.traceback, large.error) == (4000, None, small.error)

@@ -3,6 +3,7 @@
 from tests.unit.client.simulated.recipes import (
     barriers,
     claims,
+    endings,
     following,
     locks,
     neighbours,
@@ -36,4 +37,5 @@ SCENARIOS = {
     "work": working.Working,
     "schedule": schedules.Scheduling,
     "settings": following.Configuring,
+    "endings": endings.Ending,
 }
