@@ -48,9 +48,12 @@ def count_back(revision: int, count: int, restored: list[Restore]) -> int:
 
 
 def describe_restore(restore: Restore) -> str:
-    """Return one line that tells a user what a restore has done to the history."""
+    """Return one line that tells a user what a recovery has done to the history.
+
+    The store does not record whether that was a restore or a forced recovery.
+    """
     return (
-        f"a backup of revision {restore.backup_revision} was restored as revision "
+        f"the store was recovered from revision {restore.backup_revision} as revision "
         f"{restore.revision}; any changes in between are lost"
     )
 

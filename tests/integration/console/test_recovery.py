@@ -482,7 +482,7 @@ def test_a_keys_history_shows_a_restore_and_the_deleted_keys_lack_its_marker(bro
     own_server.start()
     with console(browser, own_server.url) as tab:
         page = tab.open("#/key/key?tab=history")
-        page.get_by_text(f"A backup of revision {saved} was restored").wait_for()
+        page.get_by_text(f"The store was recovered from revision {saved} as").wait_for()
         page.locator(".diff td.added:not(.number)", has_text="saved").wait_for()
         page = tab.open("#/keys/?tab=deleted")
         page.locator(".choices li", has_text="gone").wait_for()

@@ -23,7 +23,7 @@ SAVED = 5
 #: What the clock of a restored cluster shows here.
 RESTORED = 3_000_000_000_000
 GAP_END = RESTORED - 2
-NOTE = f"a backup of revision {SAVED} was restored as revision {RESTORED}"
+NOTE = f"the store was recovered from revision {SAVED} as revision {RESTORED}"
 
 
 @pytest.fixture(autouse=True)

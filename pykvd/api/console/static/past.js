@@ -34,9 +34,9 @@ async function walkBack(key, before, signal) {
   return { changes, more: true, compacted: 0 };
 }
 
-/** The note that the whole store was restored from a backup. */
+/** The note that the whole store was restored from a backup, or forced from a survivor. */
 const restoreNote = ({ backup_revision, revision }) =>
-  note(`A backup of revision ${backup_revision} was restored as revision ${revision}; any changes in between are lost.`);
+  note(`The store was recovered from revision ${backup_revision} as revision ${revision}; any changes in between are lost.`);
 
 /** What a key was right after a change; null if that deleted it. */
 async function stateAfter(key, change, compacted) {

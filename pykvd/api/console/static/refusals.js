@@ -32,5 +32,5 @@ export function explain(reason, user) {
 /** Why a revision cannot be read, if one of the `restores` has skipped it. */
 export function lostInRestore(restores = [], revision) {
   const found = restores.find((each) => Number(each.backup_revision) < revision && revision < Number(each.revision));
-  return found && `Revision ${revision} was lost when a backup of revision ${found.backup_revision} was restored as revision ${found.revision}.`;
+  return found && `Revision ${revision} was lost when the store was recovered from revision ${found.backup_revision} as revision ${found.revision}.`;
 }
