@@ -171,7 +171,10 @@ class Undoing(Writing):
         last = changes[-1].kv.mod_revision
         deleted = sum(each.deleted for each in changes if each.kv.mod_revision == last)
         is_due = deleted > 1 and last <= since and not self._is_compacted(last - 1)
-        require(not is_due, f"undo refuses the last deletion needlessly: {error!r}")
+        has_rival = any(
+            each.missing and each.revision != last for each in getattr(error, "deletions", ())
+        )
+        require(has_rival or not is_due, f"undo refuses the last deletion needlessly: {error!r}")
 
     def _is_compacted(self, revision):
         return any(compacted > revision for _, compacted in self.run.compactions)
