@@ -4,6 +4,8 @@ import os
 import signal
 import tempfile
 import time
+from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
@@ -44,6 +46,16 @@ def _own_folder_for_nested_runs(tmp_path_factory: pytest.TempPathFactory) -> Non
     At its exit pytest deletes the old runs beside its own, which takes minutes for a whole suite.
     """
     os.environ["PYTEST_DEBUG_TEMPROOT"] = str(tmp_path_factory.mktemp("nested"))
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _no_files_of_stopped_rescues() -> Iterator[None]:
+    """Keep what a stopped `revert` or `undo` saves in this process out of the shared TMPDIR."""
+    with tempfile.TemporaryDirectory() as folder, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(
+            "pykvd.client.history.unwritten.mkstemp", partial(tempfile.mkstemp, dir=folder)
+        )
+        yield
 
 
 def _reset_signals() -> None:

@@ -17,7 +17,7 @@ from pykvd.common import clocks
 from pykvd.common.gotext.quoting import quote
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from pykvd.client.core.engine import Engine
     from pykvd.client.core.steps import Plan
@@ -118,26 +118,41 @@ class Choice:
             text = f"no deletion of all keys below {quote(self._prefix)} is left in the history"
             if partial := (yield from self.described(found.unrestored())):
                 text += "; these deleted some"
-            raise _offering(errors.NothingToUndo, text, partial)
+            raise _nothing_to_undo(text, partial)
         yield from self._check_rivals(chosen)
         return chosen.revision
 
     def _check_rivals(self, chosen: UndoCandidate) -> Plan[None]:
         doubtful = [each for each in self._doubtful if each.missing]
-        rivals = self._deletions.rivals(chosen)
+        rivals = self._deletions.competitors(chosen.revision) + self._deletions.rivals(chosen)
         rivals += [each for each in self._expiries if each is not chosen]
         others = self._deletions.others(chosen.revision)
         if chosen.has_data and len(chosen.missing) > FAR_MORE:
             others += doubtful
         elif chosen.missing:
             rivals += doubtful
+        # What is left in `others` may be routine work, such as a finished job. That is no rival of
+        # an accident that has just happened.
         has_later = any(max(each.revision, self.last) > chosen.revision for each in others)
         if rivals or (has_later and not (yield from self._is_recent(chosen))):
-            text = (
-                f"several deletions below {quote(self._prefix)} could be meant; nothing was written"
-            )
-            listed = yield from self.described([chosen, *rivals, *others])
-            raise _offering(errors.AmbiguousUndo, text, listed)
+            raise (yield from self._ambiguous([chosen, *rivals, *others]))
+
+    def last_change(self) -> Plan[int]:
+        """Return `last`; raises AmbiguousUndo if another deletion could be meant."""
+        last = self._deletions.last
+        if last and (competitors := self._deletions.competitors(last.revision)):
+            raise (yield from self._ambiguous([last, *competitors, *self.others(last.revision)]))
+        return self.last
+
+    def _ambiguous(self, candidates: list[UndoCandidate]) -> Plan[errors.AmbiguousUndo]:
+        def call(revision: int) -> str:
+            options = ", without_lease=True" if self._without_lease else ""
+            return f"undo({self._prefix!r}, prefix=True, revision={revision}{options})"
+
+        deletions = yield from self.described(candidates)
+        error = errors.AmbiguousUndo(ambiguity(self._prefix, deletions, call))
+        error.deletions = deletions
+        return error
 
     def _last_doubtful(self) -> Plan[int]:
         """Choose the last deletion for the undo, though it may be routine work, as of a queue.
@@ -155,7 +170,7 @@ class Choice:
             f"the last deletion of all keys below {quote(self._prefix)} may be the everyday work "
             "of a queue, barrier or election; nothing was written"
         )
-        raise _offering(errors.NothingToUndo, text, (yield from self.described([*others, last])))
+        raise _nothing_to_undo(text, (yield from self.described([*others, last])))
 
     def others(self, revision: int) -> list[UndoCandidate]:
         """Return the deletions other than that of `revision` which a user may mean."""
@@ -199,24 +214,29 @@ def ended_leases(engine: Engine, ids: Iterable[int], timeout: Duration | None) -
 def listing(deletions: Sequence[Deletion]) -> str:
     """Format one line for each deletion; of too many, list those that lack the most keys."""
     largest = sorted(deletions, key=lambda each: (each.missing, each.revision))[-LISTED:]
-    lines = [
-        f"  revision {each.revision}"
-        + (f" at {each.time:%Y-%m-%dT%H:%M:%SZ}" if each.time else "")
-        + f": {each.deleted} deleted, {each.missing} still missing"
-        for each in sorted(largest, key=lambda each: each.revision)
-    ]
+    lines = list(map(_line, sorted(largest, key=lambda each: each.revision)))
     if more := len(deletions) - len(largest):
         lines.append(f"  and {more} more")
     return "\n".join(lines)
 
 
-def _offering(
-    kind: type[errors.AmbiguousUndo | errors.NothingToUndo], text: str, deletions: list[Deletion]
-) -> errors.EtcdError:
+def ambiguity(prefix: bytes, deletions: Sequence[Deletion], spell: Callable[[int], str]) -> str:
+    """Return the text of AmbiguousUndo; `spell` gives the command that undoes a revision."""
+    head = f"several deletions below {quote(prefix)} could be meant; nothing was written:"
+    return "\n".join([head, *(f"{_line(each)}: `{spell(each.revision)}`" for each in deletions)])
+
+
+def _line(deletion: Deletion) -> str:
+    time = f" at {deletion.time:%Y-%m-%dT%H:%M:%SZ}" if deletion.time else ""
+    counts = f"{deletion.deleted} deleted, {deletion.missing} still missing"
+    return f"  revision {deletion.revision}{time}: {counts}"
+
+
+def _nothing_to_undo(text: str, deletions: list[Deletion]) -> errors.NothingToUndo:
     """An error that lists the deletions to choose from, if there are any."""
     if not deletions:
-        return kind(text)
-    error = kind(f"{text}:\n{listing(deletions)}")
+        return errors.NothingToUndo(text)
+    error = errors.NothingToUndo(f"{text}:\n{listing(deletions)}")
     error.deletions = deletions
     error.add_note("hint: pass revision= for each deletion that you want to undo")
     return error

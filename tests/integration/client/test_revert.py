@@ -128,21 +128,28 @@ def test_revert_skips_a_concurrently_written_key_until_it_is_run_again(
     assert (app.revert("", revision=good).changed, values(app)) == (1, MANY)
 
 
-def test_a_compaction_during_revert_raises_with_advice_to_restore_a_backup(
-    make, own_server, monkeypatch
+@pytest.mark.parametrize("memory_bytes", [1, 1 << 20], ids=["in a file", "in memory"])
+def test_a_compaction_after_the_first_write_takes_nothing_from_a_revert(
+    make, own_server, monkeypatch, memory_bytes
 ):
+    monkeypatch.setattr("pykvd.client.history.unwritten.MEMORY_BYTES", memory_bytes)
     db = make(own_server.endpoint)
     good = spoil(db)
     with Client(own_server.endpoint) as other:
         before_second_write(monkeypatch, lambda: other.compact(good + 1))
-        with pytest.raises(errors.Compacted, match="backup restore --into") as stop:
-            db.revert("", revision=good)
-    assert set(values(db).values()) == {b"good", b"bad"}
-    back = re.search(r"revision=(\d+), prune=True\)` undoes this", stop.value.__notes__[-1])
-    db.revert("", revision=int(back[1]), prune=True)
+        db.revert("", revision=good)
+    assert values(db) == MANY
     with pytest.raises(errors.Compacted, match="backup restore --into"):
         db.revert("", revision=good)
-    assert values(db) == dict.fromkeys(MANY, b"bad")
+
+
+def test_a_revert_without_room_for_the_old_values_writes_nothing(app, monkeypatch, tmp_path):
+    good = spoil(app)
+    monkeypatch.setattr("pykvd.client.history.unwritten.MEMORY_BYTES", 10_000)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+    with pytest.raises(OSError, match="nothing was written"):
+        app.revert("", revision=good)
+    assert set(values(app).values()) == {b"bad"}
 
 
 def test_a_user_restricted_to_a_prefix_can_revert_it_under_low_server_request_limits(make, kind):

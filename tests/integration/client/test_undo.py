@@ -5,6 +5,7 @@ import re
 import threading
 from contextlib import nullcontext
 from datetime import timedelta
+from functools import partial
 
 import pytest
 
@@ -157,13 +158,12 @@ def test_second_undo_of_a_prefix_raises_ambiguous_undo_if_another_key_was_delete
         rescuer.undo("", prefix=True)
 
 
-def test_undo_restores_the_latest_of_two_deletions_and_reports_the_earlier(app, rescuer):
+def test_undo_of_its_own_deletion_reports_an_earlier_one(app):
     earlier, small = accident(app), {"a": "1", "b": "2"}
     accident(app, small)
-    done = rescuer.undo("", prefix=True)
+    done = app.undo("", prefix=True)
     assert [(each.revision, each.missing) for each in done.other_deletions] == [(earlier, 20)]
     assert values(app) == small
-    assert (rescuer.undo("", prefix=True).changes, values(app)) == ([], small)
 
 
 @pytest.fixture
@@ -209,19 +209,22 @@ def a_repaired_accident(db):
     db.undo("", prefix=True)
 
 
+def a_single_key(db):
+    db.put_many({"tmp": "1", "zone": "3"})
+    db.delete("tmp")
+
+
 @pytest.mark.usefixtures("late")
 @pytest.mark.parametrize("deleted", ["", "item/1"])
-@pytest.mark.parametrize("earlier", [id, a_clean_up, a_larger_accident, a_repaired_accident])
-def test_undo_of_a_prefix_restores_its_latest_multi_key_deletion(
-    app, rescuer, kind, earlier, deleted
+@pytest.mark.parametrize("earlier", [id, a_single_key, a_repaired_accident])
+def test_undo_of_a_prefix_restores_its_only_deletion_of_several_keys(
+    app, rescuer, earlier, deleted
 ):
     earlier(app)
     app.put_many(DATA)
     revision = app.delete(deleted, prefix=True).revision
-    # Without times, the larger accident counts as one of the last minute.
-    is_meant = kind is PYKVD or earlier is not a_larger_accident or not deleted
-    assert (rescuer.undo("", prefix=True).revision == revision) == is_meant
-    assert (DATA.items() <= values(app).items()) == is_meant
+    assert rescuer.undo("", prefix=True).revision == revision
+    assert DATA.items() <= values(app).items()
 
 
 def test_undo_restores_a_new_deletion_rather_than_an_older_deletion_already_undone(app):
@@ -230,16 +233,36 @@ def test_undo_restores_a_new_deletion_rather_than_an_older_deletion_already_undo
     assert (app.undo("", prefix=True).revision, values(app)) == (revision, DATA)
 
 
-def test_undo_prefers_the_deletion_that_emptied_a_prefix_to_a_later_small_deletion(app, rescuer):
-    revision = accident(app)
-    a_clean_up(app)
-    with pytest.warns(RuntimeWarning, match="2 deleted, 2 still missing"):
-        assert rescuer.undo("", prefix=True).revision == revision
+def a_folder(db):
+    db.put_many(DATA)
+    db.delete("item/1", prefix=True)
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (a_clean_up, accident),
+        (a_clean_up, a_folder),
+        (a_larger_accident, accident),
+        (a_larger_accident, a_folder),
+        (accident, a_clean_up),
+    ],
+)
+def test_undo_lists_two_deletions_with_their_calls_whichever_is_later(app, rescuer, first, second):
+    first(app)
+    second(app)
+    before = values(app)
+    with pytest.raises(AmbiguousUndo) as refusal:
+        rescuer.undo("", prefix=True)
+    revisions = [each.revision for each in refusal.value.deletions]
+    calls = re.findall(r"`undo\(b'', prefix=True, revision=(\d+)\)`", str(refusal.value))
+    assert (len(revisions), list(map(int, calls)), values(app)) == (2, revisions, before)
+    for revision in revisions:
+        assert rescuer.undo("", prefix=True, revision=revision).changes
 
 
 @pytest.mark.usefixtures("late")
-def test_undo_finds_the_latest_mass_deletion_despite_an_older_deletion_and_later_puts(app, rescuer):
-    two_keys(app)
+def test_undo_finds_a_mass_deletion_despite_later_puts(app, rescuer):
     revision = accident(app)
     app.put("cursor", "1")
     assert rescuer.undo("", prefix=True).revision == revision
@@ -307,14 +330,20 @@ def test_undo_of_keys_overwritten_with_an_expired_lease_raises_and_suggests_a_wo
         expired_before_a_clean_up,
     ],
 )
-def test_a_partial_undo_warns_with_a_revert_that_restores_the_rest(
+def test_a_partial_or_refused_undo_names_a_revert_that_restores_the_rest(
     app, rescuer, name, damage, is_own
 ):
     app.put_many(DATA)
     damage(app)
-    with pytest.warns(RuntimeWarning) as warned:
-        (app if is_own else rescuer).undo("", prefix=True)
-    follow(rescuer, name, warned[0].message)
+    undo = partial((app if is_own else rescuer).undo, "", prefix=True)
+    if damage is folder_by_folder or (damage is in_three_steps and not is_own):
+        with pytest.raises(AmbiguousUndo) as refusal:
+            undo()
+        follow(rescuer, name, refusal.value.__notes__[-1])
+    else:
+        with pytest.warns(RuntimeWarning) as warned:
+            undo()
+        follow(rescuer, name, warned[0].message)
     assert DATA.items() <= values(app).items()
 
 
@@ -520,8 +549,9 @@ def test_undo_of_the_clients_own_deletion_also_reports_a_later_deletion_by_anoth
     done = app.undo("", prefix=True, dry_run=True)
     assert (done.revision, [each.revision for each in done.other_deletions]) == (own, [later])
     last = accident(rescuer, {"a": "1", "b": "2"})
-    done = app.undo("", prefix=True)
-    assert (done.revision, done.other_deletions[0].revision) == (last, own)
+    with pytest.raises(AmbiguousUndo) as refusal:
+        app.undo("", prefix=True)
+    assert {own, last} <= {each.revision for each in refusal.value.deletions}
 
 
 @pytest.mark.filterwarnings("error")

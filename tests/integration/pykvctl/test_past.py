@@ -253,10 +253,10 @@ def test_undo_prefix_with_several_candidate_deletions_lists_them_and_restores_no
     assert (out, status, cli("get", "/app/", "--prefix")) == (b"", 1, "")
     assert re.sub(r" at \S+Z", "", err.decode()).splitlines()[:3] == [
         'Error: several deletions below "/app/" could be meant; nothing was written:',
-        "  revision 5: 3 deleted, 3 still missing",
-        "  revision 7: 1 deleted, 1 still missing",
+        "  revision 5: 3 deleted, 3 still missing: `pykvctl undo /app/ --prefix --rev 5`",
+        "  revision 7: 1 deleted, 1 still missing: `pykvctl undo /app/ --prefix --rev 7`",
     ]
-    advice = re.search("hint: `pykvctl (.*?)`", err.decode())[1].replace("REVISION", "5")
+    advice = re.search("`pykvctl (.*?)`", err.decode())[1]
     assert "3 of 3 keys" in cli(*advice.split())
 
 
@@ -272,7 +272,7 @@ def test_undo_of_a_prefix_fails_if_the_leases_of_all_deleted_keys_have_ended(cli
 @pytest.mark.parametrize(
     ("damage", "status"),
     [
-        (["del /p/a --prefix", "del /p/ --prefix"], 0),
+        (["del /p/a --prefix", "del /p/ --prefix"], 1),
         (["del /p/ --prefix", "put /p/a1 default"], 0),
         (["del /p/a1", "del /p/a2", "del /p/b1", "del /p/b2"], 1),
         (["del /p/a1"], 1),
