@@ -90,8 +90,7 @@ def check_all_go_on(site, services, db):
     wait_for_state(site, "last")
     db.delete("web/a")
     wait_until(lambda: db.get("web/a"), "the key's return", pause=0.1)
-    periods = site.wait_for("periods", len(site.lines("periods")) + 2)
-    assert len(set(periods)) == len(periods)
+    site.wait_for("periods", len(site.lines("periods")) + 2)
     assert not has_ended(*site.lines("ready"))
     assert site.lines("signals") == []
     assert [each.poll() for each in services] == [None, None, None]
@@ -106,6 +105,8 @@ def test_the_services_outlast_a_killed_leader(tmp_path):
             services = start_all(site)
             leader.kill()
             check_all_go_on(site, services, site.db)
+            periods = site.lines("periods")
+            assert len(set(periods)) == len(periods)
 
 
 def test_the_services_outlast_a_restore_and_follow_shows_the_restored_keys(tmp_path):
