@@ -80,17 +80,29 @@ def retry(
     *,
     revision: int = 0,
     skips_succeeded: bool = False,
+    series: bytes = b"",
 ) -> Plan[Retried]:
     """Make a dead letter a job again, or the newest letter of its name; drop the older ones.
 
     `payload` replaces the letter's value. Nothing changes if the letter is gone, or if `revision`
     is given and is not its `mod_revision`, as after the job has failed again.
+
+    Retrying a letter with a name reads all dead letters, but only once for each client. Calls with
+    the same `series` count as one client's; the console has a new client for each request.
     """
-    return queue.explained(_retry(queue, key, payload, revision, skips_succeeded=skips_succeeded))
+    index = _index(series or queue.engine.writers, prefix_of(queue.engine) + queue.keys.base)
+    plan = _retry(queue, key, payload, revision, index, skips_succeeded=skips_succeeded)
+    return queue.explained(plan)
 
 
 def _retry(
-    queue: Queue, key: bytes, payload: bytes | None, revision: int, *, skips_succeeded: bool
+    queue: Queue,
+    key: bytes,
+    payload: bytes | None,
+    revision: int,
+    index: _Index,
+    *,
+    skips_succeeded: bool,
 ) -> Plan[Retried]:
     deadline = queue.engine.deadline(None)
     dropped = 0
@@ -103,7 +115,7 @@ def _retry(
         older: list[KeyValue] = []
         if name_text := dead_letters.record_of(found[0]).name:
             name = yield from read_name(queue, name_text, deadline)
-            newest, older = yield from _by_age(queue, found[0], name_text, name)
+            newest, older = yield from _by_age(queue, found[0], name_text, name, index)
         # Drop the older letters first: without the newest one, nothing shows that they are older.
         drops = [_unchanged(each).then(delete(each.key)) for each in older]
         dropped += (yield from queue.commit_moves(drops, deadline)).count(True)
@@ -125,10 +137,9 @@ def _unchanged(letter: KeyValue) -> Draft:
 
 
 def _by_age(
-    queue: Queue, letter: KeyValue, text: bytes, name: Name
+    queue: Queue, letter: KeyValue, text: bytes, name: Name, index: _Index
 ) -> Plan[tuple[KeyValue | None, list[KeyValue]]]:
     """Return a name's newest dead letter, or None if a job is newer; and the older letters."""
-    index = _index(queue.engine.writers, prefix_of(queue.engine) + queue.keys.base)
     if letter.mod_revision > index.revision or queue.engine.clock() >= index.until:
         pages = dead_letters.Pages(queue, since=index.revision)
         while pages.has_more:

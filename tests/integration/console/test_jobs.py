@@ -138,11 +138,33 @@ def test_retry_all_names_what_is_in_doubt_and_leaves_later_failures(tab, client)
     dialog = page.get_by_role("dialog")
     dialog.get_by_text("the 3 dead letters").wait_for()
     fail(queue, "later")
-    with losing_a_reply(page, "queues/retry", skip=1):
+    with losing_a_reply(page, "queues/retry-*", skip=1):
         press(dialog, "Retry 3 jobs")
         dialog.get_by_text("Stopped after 1 of 3 jobs; 1 more may be written.").wait_for()
     refuse(dialog, "Retry 2 jobs", "2 jobs put back, and probably 1 more.")
     assert ([each.value for each in queue.failed()], queue.counts().waiting) == ([b"later"], 3)
+
+
+def test_retry_all_runs_the_newest_letter_of_a_name_and_none_whose_handler_had_succeeded(
+    tab, client
+):
+    queue = client.queue("kinds")
+    queue.put("has run")
+    queue.work(lambda _: {"no": "bytes"}, result_ttl=60, burst=True)
+    # Release 0.16.0 has stored several dead letters for one name.
+    for number, payload in enumerate(("older", "newest")):
+        client.put(f"kinds#/failed/00000/{number:034}", f'{{"format":1,"name":"a"}}\n{payload}')
+    page = tab.open("#/queues/kinds")
+    press(page, "Retry all")
+    dialog = page.get_by_role("dialog")
+    press(dialog, "Retry 3 jobs")
+    for text in ("1 job put back.", "the newest was put back", "retry them singly"):
+        dialog.get_by_text(text).wait_for()
+    finish(dialog, "Close")
+    assert queue.get(timeout=30) == b"newest"
+    finish(opened(page, "has run", "Retry"), "Retry 1 job")
+    assert queue.get(timeout=30) == b"has run"
+    assert not any(queue.counts())
 
 
 def test_a_retry_that_a_quota_refuses_names_the_quota_in_view(browser, server, client):
@@ -178,7 +200,7 @@ def test_hundreds_of_dead_letters_are_retried_once_each_through_a_leaders_crash(
                 if next(sent) == 100:
                     leader.kill()
 
-            page.route("**/queues/retry", crash_at_the_hundredth)
+            page.route("**/queues/retry-*", crash_at_the_hundredth)
             press(dialog, "Retry 300 jobs")
             done = page.get_by_text(re.compile("300 jobs put back|299 jobs put back, and prob"))
             again = dialog.get_by_role("button", name="Retry", disabled=False)
@@ -187,6 +209,7 @@ def test_hundreds_of_dead_letters_are_retried_once_each_through_a_leaders_crash(
                 if done.count():
                     break
                 again.click()
+            assert next(sent) > 300
             assert queue.failed() == []
             jobs = client.scan("crash#/job/", prefix=True)
             assert sorted(each.value for each in jobs) == payloads

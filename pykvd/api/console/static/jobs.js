@@ -13,13 +13,13 @@ import { preview, textOfStart } from "./value.js";
 
 const LISTS = ["waiting", "delayed", "failed"];
 
-/** What a retry can do instead of putting a dead letter back, by the server's word for it. */
-const LEFT_OUT = {
-  changed: "Left out, because they are gone or have changed:",
-  outdated: "Dropped, because a newer job has their name:",
-  newest: "The newest dead letter of the same name was put back, and the older ones were dropped:",
-  succeeded: "Left out, because their handlers had succeeded; retry them singly to run them again:",
-  doubtful: "No longer a dead letter, and probably put back by the attempt whose reply was lost:",
+/** How a retry can end other than by simply putting its dead letter back, by the server's word for it. `isJob` says that it has made a job. */
+const OUTCOMES = {
+  changed: { text: "Left out, because they were no longer dead letters, or had changed:" },
+  succeeded: { text: "Left out, because their handlers had succeeded; retry them singly to run them again:" },
+  outdated: { text: "Dropped, because their name has a newer value:" },
+  newest: { text: "Of the dead letters with the same name as these, the newest was put back, and the others were dropped:", isJob: true },
+  doubtful: { text: "No longer a dead letter, and probably put back by the attempt whose reply was lost:" },
 };
 
 export function showQueue(root, path, lengths, signal) {
@@ -97,7 +97,7 @@ const jobRow = (job, action, due) =>
   h("tr", { "data-key": job.key }, h("td", { class: "name" }, link(job)), h("td", { class: "content" }, preview(fromBase64(job.value))), cell("Attempts used", count(job.attempts)), due, h("td", {}, action));
 
 const worker = (each) =>
-  h("div", { "data-key": each.id }, h("p", {}, `${processOf(each)} uses ${count(each.jobs.length)} of ${counted(each.slots, "slot")}`), jobTable(`Jobs of ${processOf(each)}`, each.jobs.map((job) => jobRow(job))));
+  h("div", { "data-key": each.id }, h("p", {}, `${processOf(each)} uses ${count(each.jobs.length)} of ${counted(each.slots, "slot")}`), jobTable(`Jobs of ${processOf(each)}`, each.jobs.map((job) => jobRow(job, job.awaits && `${job.awaits}; its name waits`))));
 
 /** `failedAt` has the times of revisions, as far as the server knows them. */
 function letterCard(letter, failedAt, buttons) {
@@ -129,35 +129,49 @@ const drop = (name, letter) => remove(name, letter, { title: "Drop", noun: "dead
 /** The step that puts back `letters`, each a `{key, revision}`, with the server's `method`. After an error it goes on with the rest. */
 function retrying(name, letters, method, content) {
   const total = counted(letters.length, "job");
-  const left = { changed: [], outdated: [], newest: [], succeeded: [], doubtful: [] };
-  let [at, retried, inDoubt] = [0, 0, 0];
-  const write = async ({ signal, say }) => {
+  const series = toBase64(crypto.getRandomValues(new Uint8Array(16)));
+  /** The `{key, outcome}` of each dead letter that is dealt with, and whether the reply for the next one was lost. */
+  const ended = [];
+  let isInDoubt = false;
+  const keysOf = (word) => ended.filter(({ outcome }) => outcome === word).map(({ key }) => key);
+  let retried = 0;
+
+  async function retryNext() {
+    const { key, revision } = letters[ended.length];
+    // A job has up to three keys, which lie near its dead letter.
+    const adds = Array(3).fill([fromBase64(key), key.length]);
+    const outcome = await ask(method, { name, key, revision, series }, { adds });
+    ended.push({ key: fromBase64(key), outcome: isInDoubt && outcome === "changed" ? "doubtful" : outcome });
+    isInDoubt = false;
+    if (outcome === "retried" || OUTCOMES[outcome].isJob) retried += 1;
+  }
+
+  async function write({ signal, say }) {
     try {
-      for (; at < letters.length; at += 1) {
+      while (ended.length < letters.length) {
         signal.throwIfAborted();
         say(`Put back ${count(retried)} of ${total}`);
-        const { key, revision } = letters[at];
-        // A job has up to three keys, which lie near its dead letter.
-        const outcome = await ask(method, { name, key, revision }, { adds: Array(3).fill([fromBase64(key), key.length]) });
-        if (outcome === "retried" || outcome === "newest") retried += 1;
-        if (outcome !== "retried") left[inDoubt ? "doubtful" : outcome].push(fromBase64(key));
-        inDoubt = 0;
+        await retryNext();
       }
     } catch (error) {
-      if (isUncertain(error)) inDoubt = 1;
-      const progress = stoppedAfter(retried, inDoubt + left.doubtful.length, total);
-      return { ...step, action: `Retry ${counted(letters.length - at, "job")}`, notice: signal.aborted ? progress : `${error.message} ${progress}` };
+      isInDoubt ||= isUncertain(error);
+      const progress = stoppedAfter(retried, keysOf("doubtful").length + (isInDoubt ? 1 : 0), total);
+      return { ...step, action: `Retry ${counted(letters.length - ended.length, "job")}`, notice: signal.aborted ? progress : `${error.message} ${progress}` };
     }
-    const done = `${counted(retried, "job")} put back${left.doubtful.length ? `, and probably ${count(left.doubtful.length)} more` : ""}.`;
-    return retried === letters.length && !left.newest.length ? { done } : { content: [paragraphs(done), Object.entries(left).map(([word, keys]) => names(LEFT_OUT[word], keys))] };
-  };
+    const doubtful = keysOf("doubtful").length;
+    const done = `${counted(retried, "job")} put back${doubtful ? `, and probably ${count(doubtful)} more` : ""}.`;
+    const others = Object.entries(OUTCOMES).map(([word, { text }]) => names(text, keysOf(word)));
+    return others.some(Boolean) ? { content: [paragraphs(done), others] } : { done };
+  }
+
   const step = { content, action: `Retry ${total}`, write };
   return step;
 }
 
 const EFFECT = "A job that is put back runs in its old place in the queue, with all its attempts.";
+const NAMED = "Of several values with one name only the newest runs; older dead letters of that name are dropped.";
 
-const retryOne = (name, letter) => act(`Retry ${titleOf(letter)}?`, retrying(name, [letter], "retry", [paragraphs(EFFECT), payloadOf(letter)]), { wide: true });
+const retryOne = (name, letter) => act(`Retry ${titleOf(letter)}?`, retrying(name, [letter], "retry", [paragraphs(EFFECT, letter.name && NAMED), payloadOf(letter)]), { wide: true });
 
 /** Retry the dead letters that exist now; those of later failures stay. */
 function retryAll(name) {
@@ -165,7 +179,7 @@ function retryAll(name) {
     const letters = await load("letters", { name }, signal);
     if (!letters.length) return { content: paragraphs("No dead letter is left.") };
     const text = `This puts back the ${counted(letters.length, "dead letter")} that the queue has now, except those whose handlers had succeeded.`;
-    return retrying(name, letters, "retry-unless-succeeded", paragraphs(text, EFFECT));
+    return retrying(name, letters, "retry-unless-succeeded", paragraphs(text, EFFECT, NAMED));
   };
   return act("Retry all dead letters?", { action: "Try again", read }, { wide: true });
 }
