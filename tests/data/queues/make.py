@@ -1,4 +1,4 @@
-"""Record what a release writes for a queue with items in every state.
+"""Record what a release writes for a queue with jobs in every state.
 
     PYTHONPATH=RELEASE python make.py
 
@@ -7,7 +7,9 @@ a deletion), and the number of its lease (0 for none).
 """
 
 import json
+import re
 import threading
+import time
 from contextlib import suppress
 from itertools import groupby
 from pathlib import Path
@@ -15,6 +17,8 @@ from pathlib import Path
 import pykvd
 
 DAY = 86_400
+#: Subtracted from the times in keys and values, so that the recording begins with virtual time.
+SHIFT = time.time_ns() - 1_700_000_000 * 10**9
 
 
 def fail(queue, **options):
@@ -23,7 +27,7 @@ def fail(queue, **options):
 
 
 def fill(client, queue, *priority):
-    """Each item comes into its state while the earlier ones are hidden."""
+    """Each job comes into its state while the earlier ones are hidden."""
     queue.put("dead letter", *priority)
     fail(queue, attempts=1)
     if hasattr(queue, "work"):
@@ -51,11 +55,28 @@ def fill(client, queue, *priority):
     return claims
 
 
+def fill_with_names(queue):
+    """From 0.16.0 on: several dead letters of one name, a result, and a job that is put again."""
+    for value in ("older letter", "newer letter"):
+        queue.put(value, name="failed")
+        fail(queue, attempts=1)
+    queue.put("done")
+    queue.work(lambda _: "result", result_ttl=DAY, burst=True)
+    queue.put("delayed", name="delayed", delay=DAY)
+    queue.put("draft", name="claimed")
+    (claim := queue.claim(ttl=DAY)).__enter__()
+    queue.put("final", name="claimed")
+    queue.put("waiting", name="waiting")
+    return [claim]
+
+
 def main():
     with pykvd.serve(port=None) as server, server.client() as client:
         shop = client.namespace("/shop/")
         claims = fill(client, client.queue("plain")) + fill(shop, shop.queue("inner"))
         claims += fill(client, client.priority_queue("ranked"), 7)
+        if hasattr(pykvd.client, "GiveUp"):
+            claims += fill_with_names(client.queue("named"))
         last = client.put("end", "").revision
         events, leases = [], [0]
         with client.watch("", prefix=True, start_revision=1) as watch:
@@ -71,10 +92,18 @@ def main():
 
 
 def _row(event, leases):
-    value = None if event.deleted else event.kv.value.decode()
+    value = None if event.deleted else _shifted(event.kv.value.decode())
     if value and '"host"' in value:
-        value = json.dumps(json.loads(value) | {"host": "web1", "pid": 4711})
-    return event.key.decode(), value, leases.index(event.kv.lease)
+        report, line_end, payload = value.partition("\n")
+        fields = json.loads(report) | {"host": "web1", "pid": 4711}
+        if "traceback" in fields:
+            fields["traceback"] = re.sub(r'File "[^"]*/', 'File "', fields["traceback"])
+        value = json.dumps(fields) + line_end + payload
+    return _shifted(event.key.decode()), value, leases.index(event.kv.lease)
+
+
+def _shifted(text):
+    return re.sub(r"(?<!\d)[12]\d{18}", lambda found: str(int(found[0]) - SHIFT), text)
 
 
 if __name__ == "__main__":

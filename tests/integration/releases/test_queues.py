@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from contextlib import ExitStack
+from itertools import product
 
 import pytest
 
@@ -27,12 +28,13 @@ stop = threading.Event()
 signal.signal(signal.SIGTERM, lambda *_: stop.set())
 with pykvd.Client(endpoints, timeout=60) as client:
     def handle(job):
-        # Only old workers are woken for old jobs. One that kept up would leave the new worker none.
-        if name == "old":
-            stop.wait(0.5)
+        stop.wait(0.1)  # so that neither worker keeps up alone
+        if job.attempt == 1 and job.value.endswith(b"7"):
+            raise pykvd.client.Retry(0.1)
         client.put(b"done/%b/%b" % (job.value, name.encode()), "")
+        return job.value
 
-    client.queue("jobs").work(handle, stop=stop, **{"concurrency": 4} if name == "new" else {})
+    client.queue("jobs").work(handle, stop=stop, concurrency=3, result_ttl=600)
 """
 PRODUCER = """
 import itertools, signal, sys, threading
@@ -44,8 +46,9 @@ signal.signal(signal.SIGTERM, lambda *_: stop.set())
 with pykvd.Client(endpoints, timeout=60) as client:
     client.queue("jobs").put("delayed", delay=3600)
     for number in itertools.count():
-        client.queue("jobs").put(f"{name}-{number}")
-        print(f"{name}-{number}", flush=True)
+        value = f"{name}-{number}"
+        client.queue("jobs").put(value, name=value if number % 2 else None)
+        print(value, flush=True)
         if stop.wait(0.05) or number == 3000:
             break
 """
@@ -73,12 +76,12 @@ def test_old_and_new_workers_do_each_job_once_through_a_rolling_upgrade_and_a_ki
         ]
 
     def wait_for_each_pair():
-        """Old jobs go to both workers, and new jobs to the new one."""
+        """The jobs of each producer go to both workers."""
         since = set(done())
 
         def have_worked():
             pairs = {(job[:3], worker) for job, worker, _ in set(done()) - since}
-            return pairs == {("old", "old"), ("old", "new"), ("new", "new")}
+            return pairs == set(product(["old", "new"], repeat=2))
 
         wait_until(have_worked, "jobs of both workers", 120, pause=0.2)
 
@@ -121,6 +124,35 @@ def test_old_and_new_workers_do_each_job_once_through_a_rolling_upgrade_and_a_ki
         cluster.wait_equal()
 
 
+CANCELLED = """
+import sys
+import pykvd
+
+with pykvd.Client(sys.argv[1], timeout=60) as client:
+    with client.queue("q").claim(on_lost="ignore") as value:
+        print(value.decode(), flush=True)
+        sys.stdin.readline()
+    for letter in client.queue("q").failed():
+        print(letter.name.decode(), client.queue("q").put_back(letter), flush=True)
+"""
+
+
+def test_the_last_release_loses_no_job_beside_a_cancelled_marker_and_a_letter_with_its_name(last):
+    with pykvd.serve() as server, server.client() as client:
+        queue = client.queue("q")
+        queue.put("failed", name="letter")
+        queue.work(lambda _: pykvd.client.GiveUp(), burst=True)
+        key = queue.put("cancelled", name="doc")
+        command = with_release(last[1], CANCELLED, server.endpoint)
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as old:
+            assert old.stdout.readline() == b"cancelled\n"
+            queue.cancel(key)
+            queue.put("final", name="doc")
+            assert old.communicate(b"\n", 60)[0] == b"letter True\n"
+        assert {queue.get(60), queue.get(60)} == {b"final", b"failed"}
+        assert not client.count("q#/", prefix=True)
+
+
 FILL = """
 import os, sys
 import pykvd
@@ -145,17 +177,17 @@ def files(directory):
     return {each: each.read_bytes() for each in directory.rglob("*") if each.is_file()}
 
 
-def test_the_last_releases_queue_replays_whole_and_that_release_then_refuses_the_new_level(
-    last, tmp_path
+def test_the_picks_in_a_log_of_0_15_replay_and_that_release_then_refuses_the_new_level(
+    tmp_path, tmp_path_factory
 ):
-    old, source = last
+    old = released("0.15.0", source := tmp_path_factory.mktemp("release"))
     directory, snapshot = tmp_path / "data", tmp_path / "snapshot.db"
     subprocess.run(with_release(source, FILL, directory), check=True, capture_output=True)
     with pykvd.serve(data_dir=directory, port=None) as server, server.client() as client:
         queue = client.queue("q")
-        assert queue.counts() == (2, 0, 1, 1)
         with (claim := queue.claim(attempts=3)) as job:
             assert (job, claim.attempt) == (b"retried", 2)
+        assert queue.counts() == (1, 0, 1, 1)
         client.maintenance.save_snapshot(snapshot)
 
     before = files(tmp_path)

@@ -1,4 +1,4 @@
-"""Queues recorded from 0.14.1 and 0.15.0 (`tests/data/queues`) lose no job in this release."""
+"""Queues recorded from 0.14.1 to 0.16.0 (`tests/data/queues`) lose no job in this release."""
 
 import asyncio
 import json
@@ -17,11 +17,9 @@ QUEUES = {
     "in its namespace": lambda client: client.namespace("/shop/").queue("inner"),
     "by its whole name": lambda client: client.queue("/shop/inner"),
 }
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.parametrize("make", QUEUES.values(), ids=QUEUES),
-    pytest.mark.parametrize("version", ["0.14.1", "0.15.0"]),
-]
+pytestmark = pytest.mark.slow
+each_queue = pytest.mark.parametrize("make", QUEUES.values(), ids=QUEUES)
+each_converted_release = pytest.mark.parametrize("version", ["0.14.1", "0.15.0"])
 
 
 async def replay(client, version):
@@ -45,6 +43,8 @@ def other_queues(world):
     )
 
 
+@each_queue
+@each_converted_release
 def test_each_item_comes_in_its_order_with_its_attempts(world, version, make):
     @running(world)
     async def _(client):
@@ -73,6 +73,8 @@ def test_each_item_comes_in_its_order_with_its_attempts(world, version, make):
         assert len(other_queues(world)) == 2
 
 
+@each_queue
+@each_converted_release
 @pytest.mark.parametrize("way", ["cancel", "clear"])
 def test_cancel_and_clear_remove_items_in_every_state_with_their_helper_keys(
     world, version, make, way
@@ -91,3 +93,46 @@ def test_cancel_and_clear_remove_items_in_every_state_with_their_helper_keys(
             outcomes = [await queue.cancel(key.removeprefix(namespace)) for key in keys]
             assert (len(outcomes), sum(outcomes)) == (total, 7)
         assert len(other_queues(world)) == 2
+
+
+@each_queue
+def test_the_jobs_of_0_16_keep_their_states_attempts_and_errors(world, make):
+    @running(world)
+    async def _(client):
+        await replay(client, "0.16.0")
+        queue = make(client)
+        assert await queue.counts() == (5, 1, 2, 2)
+        letters = await queue.failed()
+        assert [each.error for each in letters] == [None, "ZeroDivisionError: division by zero"]
+        assert all([await queue.put_back(each) for each in letters])
+        for key in world.store.keys(b""):
+            if b"#/worker/" in key:
+                await client.delete(key)
+        seen = []
+        await queue.work(lambda job: seen.append((job.value, job.attempt)), burst=True)
+        assert seen == [
+            (b"dead letter", 1),
+            (b"dead letter with an error", 1),
+            (b"claimed", 2),
+            (b"failed twice, given back", 3),
+            (b"failed without a limit", 1),
+            *((b"waiting %d" % number, 1) for number in (1, 2, 3)),
+        ]
+        assert await queue.counts() == (0, 0, 2, 0)
+
+
+def test_the_names_and_results_of_0_16_hold(world):
+    @running(world)
+    async def _(client):
+        await replay(client, "0.16.0")
+        queue = client.queue("named")
+        (result,) = world.store.keys(b"named#/result/")
+        key = result.replace(b"/result/", b"/job/")
+        assert (await queue.status(key), await queue.result(key)) == ("done", "result")
+        assert [await queue.put_back(each) for each in await queue.failed()] == [True, False]
+        await queue.put("sooner", name="delayed")
+        await client.delete("named#/worker/", prefix=True)
+        seen = []
+        await queue.work(lambda job: seen.append(job.value), burst=True)
+        assert seen == [b"newer letter", b"sooner", b"final", b"waiting"]
+        assert world.store.keys(b"named#/") == [result]
