@@ -32,13 +32,13 @@ from pykvd.client.core.engine import prefix_of
 from pykvd.client.core.misuse import quoted
 from pykvd.client.core.view import outside_namespace
 from pykvd.client.queues import layout
-from pykvd.client.queues.queue import Queue
-from pykvd.client.services import batches, calls
+from pykvd.client.queues.queue import PAGE, Queue
+from pykvd.client.services import batches, calls, paging
 from pykvd.client.services.cancellation import bounded
 from pykvd.client.services.recipe_keys import OLD_ERRORS, old_job_of, queue_place
 from pykvd.client.txn import Draft, delete, get, mod_revision
 from pykvd.common.etcd.holders import is_no_item
-from pykvd.common.etcd.keyrange import FROM_KEY
+from pykvd.common.etcd.keyrange import FROM_KEY, prefix_end
 from pykvd.common.etcd.queue_keys import CLAIMS, DELAYS, FAILED, FOLDER, nested_folder
 
 if TYPE_CHECKING:
@@ -181,25 +181,39 @@ class OldJobs:
             return (yield from self._list(beginning, revision))
 
     def _list(self, beginning: bytes, revision: int) -> Plan[Listing]:
-        pairs: list[KeyValue] = []
+        jobs: list[KeyValue] = []
+        foreign = None
+        size = 0
+        read = get(self.prefix + beginning, prefix=True, revision=revision, keys_only=True)
+        request = read.request_range
+        request.limit = paging.FIRST_PAGE
+        while self._access.prefixes and request.key < request.range_end:
+            (page,) = yield from self.queue.read(read)
+            size += len(page)
+            for pair in page:
+                # A key that ends in `/ready` is a double barrier's if its value is empty. The page
+                # has no values, so `read` checks that.
+                if self.is_job(pair._replace(value=b"unread")):
+                    jobs.append(pair)
+                elif not (foreign or _is_others(pair, pair.key[len(self.prefix) :])):
+                    foreign = pair.key[len(self._namespace) :]
+            if not (page.more and page.kvs):
+                break
+            paging.advance_page(request, page.kvs, PAGE)
+            if place := queue_place(page[-1].key[len(self.prefix) :]):  # skip a nested queue
+                request.key = prefix_end(self.prefix + place.queue + FOLDER)
+            if (
+                foreign and not self.queue.inbox
+            ):  # skip a program's data; an ITEM begins with a digit
+                request.key = max(request.key, self.prefix + b"0")
+                request.range_end = min(request.range_end, self.prefix + b":")
         letters: list[KeyValue] = []
-        if self._access.prefixes:
-            pairs = yield from self.queue.scan(self.prefix + beginning, revision, keys_only=True)
         for prefix in self._helpers(FAILED):
             letters += yield from self.queue.scan(prefix + beginning, revision, keys_only=True)
-        jobs = []
-        foreign = None
-        for pair in pairs:
-            # A key that ends in `/ready` is a double barrier's if its value is empty. The scan has
-            # read no values, so `read` checks that.
-            if self.is_job(pair._replace(value=b"unread")):
-                jobs.append(pair)
-            elif not (foreign or _is_others(pair, pair.key[len(self.prefix) :])):
-                foreign = pair.key[len(self._namespace) :]
         if self.queue.inbox and not self.queue.has_priorities:
             jobs.sort(key=lambda each: each.mod_revision)
         own = [each.key for each in letters if self.item_of(each.key)]
-        return Listing([each.key for each in jobs], own, foreign, len(pairs) + len(letters))
+        return Listing([each.key for each in jobs], own, foreign, size + len(letters))
 
     def find(self, key: bytes) -> Plan[list[OldJob]]:
         """Read the job for which `put` has returned `key`, and that job's dead letters."""

@@ -1,7 +1,7 @@
 """Works out what a *take* changes: a queue worker's write that ends jobs and claims new ones.
 
 `Take` in protos/writes.proto describes the request. A job has a payload, under the prefix `jobs`,
-and one *marker*, a small key whose prefix shows the job's state: `ready` or `running`. The
+and one marker (`client/queues/layout.py`), under the prefix `ready` or `running`. The
 request's Txn gives only these three prefixes, as the keys of its first operations, and this module
 finds the jobs' keys in the store. All members must compute the same result, so a release that
 computes another result may do so only at a new feature level (`common/levels.py`).

@@ -143,3 +143,13 @@ def test_a_job_with_a_name_does_not_read_the_keys_of_all_workers(world, cost):
             await queue.put("", name=str(number))
         used = await cost(queue.work(lambda _: None, burst=True))
         assert used.keys < 20 * 100
+
+
+def test_the_search_for_old_jobs_skips_nested_queues_and_a_programs_data(world, cost):
+    @running(world)
+    async def _(client):
+        await client.queue("q/nested").put_many([""] * 400)
+        await client.put_many({f"q/users/{number}": "" for number in range(800)})
+        await client.put(item_key(b"q"), "")
+        used = await cost(client.queue("q").counts())
+        assert (used.result, used.keys < 400) == ((1, 0, 0, 0), True)
