@@ -77,6 +77,11 @@ def _run(
     session: Session, program: list[str], signals: list[int], leave: Callable[[], None]
 ) -> None:
     """Run the command and pass `signals` on to it; raises CommandError with its exit status."""
+    # Signals during the first put: a terminal's Ctrl-C has missed the command, and a request to
+    # reload would kill a command that has no handlers yet.
+    while signals:
+        if (early := signals.pop(0)) not in _RELOADING:
+            raise CommandError(f"a signal came before the start of {program[0]}", _status(-early))
 
     def next_signal() -> int:
         number = signals.pop(0) if signals else 0
@@ -89,6 +94,9 @@ def _run(
         program, session.environ, lambda: False, stdin=None, next_signal=next_signal
     )
     if failure:
-        raise CommandError(
-            f"{program[0]}: {failure}", own_status(status if status > 0 else 128 - status)
-        )
+        raise CommandError(f"{program[0]}: {failure}", _status(status))
+
+
+def _status(status: int) -> int:
+    """Return a shell's status for that of `run_program`, which is negative for a signal."""
+    return own_status(status if status > 0 else 128 - status)

@@ -2,8 +2,13 @@
 
 import json
 import os
+import re
 import shlex
 import signal
+import sys
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -140,3 +145,27 @@ def test_sigterm_reaches_a_registered_command_while_the_server_is_frozen(tmp_pat
         wait_until(lambda: site.db.get("web/a") is None, "the key's end")
         (site.folder / "go").touch()
         assert service.wait(60) == 0
+
+
+def has_handler(process, number):
+    caught = re.search(r"SigCgt:\s*(\w+)", Path(f"/proc/{process.pid}/status").read_text())
+    return int(caught[1], 16) >> (number - 1) & 1
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_a_signal_during_the_first_put_of_register_is_not_lost_and_a_reload_kills_nothing(tmp_path):
+    with running(PYKVD) as server, site_at(tmp_path, server.endpoint) as site:
+        words = "x", "--", "sh", "-c"
+        with ExitStack() as stack:
+            with frozen(server.pid):
+                typing = site.on_terminal("register", "web/a", *words, "echo >>started")
+                interrupted, keyboard = stack.enter_context(typing)
+                reloaded = site.start("register", "web/b", *words, "sleep .2; exit 7")
+                for each in (interrupted, reloaded):
+                    wait_until(partial(has_handler, each, signal.SIGUSR2), "the handlers")
+                os.write(keyboard, b"\x03")
+                assert os.read(keyboard, 2) == b"^C"
+                reloaded.send_signal(signal.SIGHUP)
+            assert (interrupted.wait(60), reloaded.wait(60)) == (128 + signal.SIGINT, 7)
+        assert site.lines("started") == []
+        wait_until(lambda: site.db.get("web/a") is None, "the key's end")
