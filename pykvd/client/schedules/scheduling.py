@@ -92,6 +92,8 @@ class Schedule(Generic[L]):
         self._has_started = False
         self._passes_first = False
         """Whether to skip the period that starts at `_first`, as with a new cron expression."""
+        self._succeeded: datetime | None = None
+        """With one attempt: the last period seen to have succeeded, which a restore may forget."""
         self._reported_loss: Run | None = None
         """The latest run logged as having ended without storing an outcome; it is logged once."""
         self._attempt: Attempt
@@ -205,7 +207,9 @@ class Schedule(Generic[L]):
     def _next_run(self, state: State, now: datetime) -> datetime:
         """Return when this process may next call the function; a time up to `now` means at once."""
         period, end = self._periods.around(now)
-        is_passed = self._passes_first and period <= self._first
+        if self._limit == 1 and _has_run(state.record, period):
+            self._succeeded = period
+        is_passed = period == self._succeeded or (self._passes_first and period <= self._first)
         if is_passed or _has_run(state.record, period) or self._key_of_future(state, now):
             return end
         attempt = state.attempt

@@ -127,6 +127,27 @@ def test_a_clock_that_was_ahead_runs_no_period_twice_and_blocks_none_in_silence(
     as_actor(world, "asyncio", scenario)
 
 
+@pytest.mark.parametrize(
+    ("attempts", "error", "runs"),
+    [(1, None, [0, 10]), (None, None, [0, 0, 10]), (1, KeyError, [0, 0, 10])],
+    ids=["a success with one attempt", "no limit", "a failure whose key is deleted for a retry"],
+)
+def test_whether_a_period_runs_again_once_the_store_has_lost_its_keys(world, attempts, error, runs):
+    begun = []
+
+    async def scenario(actor):
+        async def lose_keys():
+            await actor.sleep(30)
+            await actor.do(partial(actor.client.delete, "s/", prefix=True))
+
+        function = noting(begun, error)
+        host = partial(run_for, world, actor, 620, function, 10 * MINUTE, attempts=attempts)
+        await actor.gather(host, host, lose_keys)
+
+    as_actor(world, "asyncio", scenario)
+    assert begun == runs
+
+
 def test_a_run_whose_process_dies_is_repeated_and_a_foreign_record_is_refused(world):
     @running(world)
     async def _(client):
