@@ -9,7 +9,7 @@ from tests.integration.auth.rpc_table import Row
 IN_A_NAMESPACE = (
     *("KV/", "Watch/", "Lease/", "Lock/", "Election/", "Tree/", "Timeline/"),
     *("/MemberList", "Maintenance/Status", "/AuthStatus", "/Authenticate"),
-    *("Overview/Members", "Overview/Log", "Overview/Codes", "Overview/Recent", "Quotas/List"),
+    *("Overview/Members", "Overview/Log", "Overview/Recent", "Quotas/List"),
 )
 
 

@@ -149,8 +149,8 @@ DRILL = {
     "undo after two deletions": Row(
         accident=[do.delete_items, do.delete_a_draft],
         rescue="undo /shop/item/ --prefix",
-        warns="other deletions are still missing.*\n  revision {deletion} at .*: 100 deleted",
-        advice=[told("--rev", "undo /shop/item/ --prefix --rev {deletion}")],
+        fails="could be meant.*\n  revision {deletion} at .*: 100 deleted",
+        advice=[typed("undo /shop/item/ --prefix --rev {deletion}")],
         aim=do.items_are_back,
     ),
     "undo after a key was written again, in Python": Row(

@@ -103,6 +103,7 @@ def succeeding(value, epoch, revision):
         *_each("Timeline", "Deleted", key=b"p", range_end=b"q"),
         *_each("Tree", "Names", prefix=b"stored/"),
         *_each("Overview", "Members Recent Log Slow"),
+        *_each("Overview", "Codes"),
         *_each("Overview", "Top", milliseconds=1),
         *_each("Quotas", "Set", prefix=b"q/", max_keys=1),
         *_each("Quotas", "List"),

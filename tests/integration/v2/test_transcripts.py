@@ -11,7 +11,9 @@ from pathlib import Path
 
 import pytest
 
+import pykvd
 from pykvd.pb import rpc_pb2
+from pykvd.store.auth.v2_auth import V2_ENABLED
 from tests.harness import PYKVD, Server, running, wait_until
 from tests.harness.methods import MOVE_LEADER
 from tests.integration.cluster.cluster import Cluster, clustered
@@ -136,9 +138,15 @@ def replay(server: Server, name: str, behind: int, subtests: pytest.Subtests) ->
         asks_none = re.search(r"help|http://127.0.0.1:1\b|/(health|version)$", step.command)
         if asks_none or any(USAGE.match(line) for line in step.outcome.stdout):
             continue
-        if step.command == "etcdctl set /app/a 1":
-            # etcd creates the role guest with these permissions.
-            typed("etcdctl -u root:rpw role grant guest --path '/*' --readwrite", server.url)
+        if step.command == "etcdctl auth enable":
+            # pykvd refuses that without v3 auth, but serves a store in that state. etcd also
+            # creates the role guest, with these permissions.
+            assert typed(step.command, server.url).status == 1
+            typed("etcdctl role add guest", server.url)
+            typed("etcdctl role grant guest --path '/*' --readwrite", server.url)
+            with pykvd.Client(server.endpoint, timeout=60) as client:
+                client.put(V2_ENABLED, "true")
+            continue
         with subtests.test(msg=step.command, number=step.number):
             again = shifted(type_again(server, step.command), behind)
             assert comparable(server, step, again) == comparable(server, step, step.outcome)

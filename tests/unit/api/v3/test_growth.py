@@ -99,6 +99,7 @@ UNARY: dict[str, Callable[[Member], Message]] = {
     MAINTENANCE + "MoveLeader": lambda on: rpc.MoveLeaderRequest(targetID=on.node.local.member_id),
     MAINTENANCE + "Downgrade": lambda _: rpc.DowngradeRequest(action="VALIDATE", version="3.5.0"),
     OVERVIEW + "Members": lambda _: pb.MembersRequest(),
+    OVERVIEW + "Codes": lambda _: pb.CodesRequest(),
     OVERVIEW + "Top": lambda _: pb.TopRequest(milliseconds=1),
     OVERVIEW + "Slow": lambda _: pb.SlowRequestsRequest(),
     OVERVIEW + "Recent": lambda _: pb.RecentRequest(),
