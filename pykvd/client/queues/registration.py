@@ -152,7 +152,7 @@ class Registration(Generic[L]):
         found = yield from self._queue.scan(self.run, deadline=deadline)
         others = [self._queue.keys.marker(each) for each in found if each.key not in running]
         stored = yield from endings.store(self._queue, [*map(endings.given_back, others)], deadline)
-        return any(each in {Stored.AS_ASKED, Stored.PUT_AGAIN} for each in stored)
+        return Stored.AS_ASKED in stored or Stored.PUT_AGAIN in stored
 
     def note_left(self, deadline: float | None = None) -> Plan[None]:
         """Call after deleting the worker's key; revokes its lease unless the servers do that."""

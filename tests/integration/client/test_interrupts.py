@@ -193,7 +193,7 @@ def test_a_signal_ends_the_wait_for_a_lock_and_removes_the_waiters_key(client, n
         signal.signal(signal.SIGUSR1, before)
 
 
-@pytest.mark.parametrize("recipe", ["lock", "semaphore", "election"])
+@pytest.mark.parametrize("recipe", ["lock", "semaphore", "election", "claim"])
 def test_an_uncontended_recipe_is_taken_and_released_in_the_callers_thread(
     client, name, recipe, monkeypatch
 ):
@@ -204,9 +204,11 @@ def test_an_uncontended_recipe_is_taken_and_released_in_the_callers_thread(
             threads.append(threading.get_ident())
         return unary(transport, path, *arguments)
 
+    client.queue("jobs").put("")
     monkeypatch.setattr(BlockingTransport, "unary", noting)
     WORKS[recipe](client, name)()
-    assert threads == [threading.get_ident()] * 2
+    assert set(threads) == {threading.get_ident()}
+    assert len(threads) == 2 or recipe == "claim"  # which may also survey its queue
 
 
 @pytest.mark.timeout(300)

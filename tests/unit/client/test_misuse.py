@@ -247,6 +247,6 @@ def test_a_lost_queue_claim_warns_at_the_line_of_its_with_statement(world):
     async def _(client):
         queue = client.queue("q")
         await queue.put("a")
-        with one_warning("an item of 'q' was lost", at="queue.claim()"):
+        with one_warning("a job of 'q' was lost", at="queue.claim()"):
             async with queue.claim():
                 await queue.clear()

@@ -26,8 +26,11 @@ def id_of(kv):
 
 
 def require_one_marker_each(history, folder, *, is_excused=lambda _: False):
-    """At each revision, each job of the queue in `folder` has one marker, and each marker a job."""
-    jobs, markers = Counter(), Counter()
+    """At each revision, each job of the queue in `folder` has one marker, and each marker a job.
+
+    Only a running marker that says "cancelled" may lack its job.
+    """
+    jobs, markers, cancelled = Counter(), Counter(), set()
     for revision, changes in groupby(history, lambda change: change.kv.mod_revision):
         ids = set()
         for _, kv, deleted in changes:
@@ -36,8 +39,10 @@ def require_one_marker_each(history, folder, *, is_excused=lambda _: False):
                 counter = jobs if place.startswith(b"job/") else markers
                 counter[id_of(kv)] += -1 if deleted else kv.version == 1
                 ids.add(id_of(kv))
+                if place.startswith(b"run/"):
+                    (cancelled.add if b"cancelled" in kv.value else cancelled.discard)(id_of(kv))
         for each in ids:
-            is_right = jobs[each] == markers[each] or is_excused(each)
+            is_right = markers[each] == max(jobs[each], each in cancelled) or is_excused(each)
             require(is_right, f"{each} has {markers[each]} markers at revision {revision}")
 
 
