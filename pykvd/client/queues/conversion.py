@@ -25,12 +25,13 @@ from pykvd.client.queues import dead_letters, inbox, layout
 from pykvd.client.queues.old_jobs import OldJobs, digest, foreign_note, generated_id
 from pykvd.client.queues.queue import MOVES_AT_ONCE
 from pykvd.client.runtime.log import jobs_logger
-from pykvd.client.services import batches, leases
+from pykvd.client.services import leases
 from pykvd.client.txn import Draft, get, mod_revision, nested, put, version
 
 if TYPE_CHECKING:
     from pykvd.client.core.steps import Plan
     from pykvd.client.queues.old_jobs import OldJob
+    from pykvd.client.queues.producing import Name
     from pykvd.client.queues.queue import Queue
     from pykvd.client.values import DeadLetter
 
@@ -50,8 +51,8 @@ class _Progress:
     letters: deque[bytes] = field(default_factory=deque)
     list_at: float = -math.inf
     """The earliest time of the next listing."""
-    ready: list[bytes] = field(default_factory=list)
-    """The markers of the jobs that the last batch has made ready."""
+    middle: bytes = b""
+    """The ID of the middle one of the jobs that the last batch has made ready."""
     place: int = 0
     """Rises with each job, so that inbox keys of one revision keep their order."""
     warnings: set[str] = field(default_factory=set)
@@ -82,7 +83,7 @@ class Converter:
             if self._queue.engine.clock() >= progress.list_at:
                 yield from self._list()
             outcomes = yield from self._convert(progress.letters)
-            if progress.jobs and (yield from self._has_enough_ready()):
+            if (yield from self._has_enough_ready()):
                 return [True]
             outcomes += yield from self._convert(progress.jobs)
         except errors.PermissionDenied:
@@ -114,9 +115,16 @@ class Converter:
             self._warn_once("foreign", foreign_note(self._queue, found.foreign))
 
     def _has_enough_ready(self) -> Plan[bool]:
-        markers = self._progress.ready
-        found = yield from batches.read(self.old.queue.engine, markers, 0, None, keys_only=True)
-        return 2 * sum(map(bool, found)) > len(markers)
+        """Whether the next job to convert would have to wait behind half of the last batch."""
+        queue = self._queue
+        middle = self._progress.middle
+        try:
+            item = self.old.item_of(self._progress.jobs[0]) or b""
+        except IndexError:
+            return False
+        if not middle or inbox.priority_of(queue, item) < int(middle.partition(b"/")[0]):
+            return False
+        return bool((yield from queue.read(get(queue.keys.ready + middle, keys_only=True)))[0])
 
     def _convert(self, keys: deque[bytes]) -> Plan[list[bool]]:
         """Convert the next batch of `keys`; return for each job whether this client was first."""
@@ -159,6 +167,7 @@ class Converter:
         progress = self._progress
         drafts = []
         ready = []
+        names = yield from inbox.names_of(queue, jobs)
         for job in jobs:
             draft = Draft()
             draft.request.CopyFrom(job.removal.request)
@@ -166,12 +175,12 @@ class Converter:
                 yield from _add_letter(queue, job, draft)
             else:
                 progress.place = max(progress.place + 1, job.pair.mod_revision)
-                ready += yield from _add_job(queue, job, progress.place, draft)
+                ready += yield from _add_job(queue, job, names, progress.place, draft)
             # etcd does not count nested puts against its quota, so a full etcd can be drained too.
             drafts.append(Draft().then(nested(draft)) if is_full else draft)
         outcomes = yield from queue.commit_moves(drafts, spare_room=is_full)
         if ready and True in outcomes:
-            progress.ready = ready
+            progress.middle = sorted(ready)[len(ready) // 2]
         return outcomes
 
     def _warn_once(self, kind: str, text: str) -> None:
@@ -180,8 +189,10 @@ class Converter:
             jobs_logger().warning("%s", text)
 
 
-def _add_job(queue: Queue, job: OldJob, place: int, draft: Draft) -> Plan[list[bytes]]:
-    """Add the writes of a job's new keys to `draft`; return its marker's key if it gets ready."""
+def _add_job(
+    queue: Queue, job: OldJob, names: dict[bytes, Name], place: int, draft: Draft
+) -> Plan[list[bytes]]:
+    """Add the writes of a job's new keys to `draft`; return its ID if it gets ready."""
     keys = queue.keys
     delay = 0
     if job.delay:
@@ -194,8 +205,8 @@ def _add_job(queue: Queue, job: OldJob, place: int, draft: Draft) -> Plan[list[b
         adding.then(put(keys.job + job_id, job.pair.value, lease=job.pair.lease or None))
         draft.then(nested(adding.then(*(put(*pair) for pair in pairs))))
     else:
-        job_id = yield from inbox.add(queue, job, place, delay, draft)
-    return [] if delay else [keys.ready + job_id]
+        job_id = yield from inbox.add(queue, job, names[job.item], place, delay, draft)
+    return [job_id] if job_id and not delay else []
 
 
 def _add_letter(queue: Queue, job: OldJob, draft: Draft) -> Plan[None]:

@@ -60,7 +60,7 @@ def test_a_repeatedly_failing_queue_item_is_dead_lettered_and_can_be_requeued(
     with pytest.raises(ValueError, match="not a dead letter of this queue"):
         view.queue("other").put_back(aside)
     assert (queue.put_back(aside), queue.put_back(aside), queue.failed()) == (True, False, [])
-    for expected in (b"good", b"bad"):
+    for expected in (b"bad", b"good"):
         with queue.claim(timeout=30, attempts=1) as item:
             assert item == expected
     assert view.count("q", prefix=True) == 3  # the slow job, its marker, and its time

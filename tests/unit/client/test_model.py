@@ -70,6 +70,7 @@ def test_each_recipe_simulation_check_is_skipped_in_only_a_limited_share_of_rand
         counts.append(run.counts)
     shares = {"lost items": 0.2, "delays": 0.1, "attempts": 0.1, "the limit of attempts": 0.5}
     shares["refusals of a barrier"] = 0.2
+    shares["names of running handlers"] = 0.3
     shares["leads beside a late resign"] = 0.1
     shares["ends of waits"] = 0.5  # only failed waits count, and many of those began in a fault
     # The manual promises these only with a sound connection, and six plans in ten may break it.

@@ -172,14 +172,14 @@ def test_an_inbox_key_is_a_job_with_that_name_which_never_runs_twice_at_once(wor
     assert events == [(b"q/doc", b"doc", b"draft"), "end", (b"q/doc", b"doc", b"final"), "end"]
 
 
-def test_two_dead_letters_of_one_inbox_key_are_both_kept(world):
+def test_an_inbox_key_replaces_the_dead_letter_of_its_name(world):
     @running(world)
     async def _(client):
         queue = client.queue("q", inbox=True)
         for value in ("first", "second"):
             await client.put("q/doc", value)
             await work(queue, fails=True, attempts=1)
-        assert [each.value for each in await queue.failed()] == [b"first", b"second"]
+        assert [each.value for each in await queue.failed()] == [b"second"]
 
 
 def test_workers_share_a_long_old_backlog_and_each_item_comes_once(world):
@@ -335,3 +335,14 @@ def test_of_an_inbox_key_and_a_put_with_its_name_the_later_value_runs_last(
             await write(value)
         assert (await drain(queue))[-1] == b"new"
         assert not world.store.keys(b"")
+
+
+def test_an_urgent_inbox_key_does_not_wait_for_the_keys_that_were_moved_before(world):
+    @running(world)
+    async def _(client):
+        queue = client.priority_queue("q", inbox=True)
+        await client.put_many({f"q/00009/{number}": "later" for number in range(10)})
+        await queue.get()
+        await client.put("q/00001/0", "urgent")
+        await asyncio.sleep(1)
+        assert await queue.get() == b"urgent"
