@@ -129,3 +129,4 @@ def test_pykvctl_ui_shows_edits_and_maintains_a_real_etcd(browser: Browser) -> N
                 page.get_by_text(outcome).wait_for()
             page.get_by_text("This server keeps no metrics of the last hour").wait_for()
             page.locator("#verdict").get_by_text("1/1 members up").wait_for()
+            tab.open("#/access").get_by_text("Authentication is disabled").wait_for()

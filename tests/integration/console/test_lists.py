@@ -159,7 +159,7 @@ def test_a_refresh_keeps_the_focus_and_selected_text_beside_a_new_member(tab, cl
     card = page.locator(".card", has_text="unix://learner:1")
     card.get_by_text("Not started yet").wait_for()
     assert "Down" not in card.inner_text()
-    card.get_by_text("unix://learner:1").select_text()
+    card.get_by_text("unix://learner:1", exact=True).select_text()
     card.get_by_role("button", name="Remove").focus()
     for _ in range(2):
         with page.expect_response("**/overview/log"):

@@ -1,7 +1,7 @@
 // Users and roles, and a check of what a user may do.
 
 import { act, confirm, field, keyField, paragraphs, PREFIX } from "./act.js";
-import { between, call, isDenied, session, unless } from "./api.js";
+import { between, call, isDenied, isLacking, session, unless } from "./api.js";
 import { EMPTY, equal, fromShown, isEnd, prefixEnd, prefixRange, show, toBase64, visible } from "./bytes.js";
 import { actions, button, failure, h, note, replace, sheet } from "./dom.js";
 import { View } from "./freshness.js";
@@ -152,7 +152,8 @@ export function mount(root, signal) {
   sheet(root, "Users and roles", state, check.element, body);
 
   async function read(signal) {
-    const status = await call("auth/status", {}, { signal }).catch(unless(() => session.user, { enabled: true }));
+    // etcd tells the status only to root, and before 3.5 not at all. With authentication, the lists ask for a login.
+    const status = await call("auth/status", {}, { signal }).catch(unless((error) => session.user || isLacking(error), { enabled: Boolean(session.user) }));
     const lists = await Promise.all(["user", "role"].map((kind) => call(`auth/${kind}/list`, {}, { signal }))).catch(unless(isDenied, null));
     // Without the role root a user sees itself.
     const [{ users = [] }, { roles = [] }] = lists ?? [{ users: [session.user] }, await call("auth/user/get", { name: session.user }, { signal })];
