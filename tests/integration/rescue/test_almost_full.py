@@ -3,14 +3,16 @@
 import re
 import shlex
 import threading
+import time
 import warnings
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from random import Random
 
 import pytest
 
 import pykvd
+from pykvd.backup import Target, restore_snapshot
 from pykvd.client import errors
 from tests.harness import wait_until
 from tests.integration.pykvctl.runner import run_cli
@@ -113,3 +115,42 @@ def test_a_refused_rescue_saves_the_values_and_the_named_import_writes_them(stor
         client.count("app/", prefix=True, revision=good)
     assert run_cli([*words, flag, "--keys-only"], {})[2] == 0
     assert values(client, "app/") == data
+
+
+@pytest.mark.long
+def test_two_deletions_are_listed_and_the_named_one_is_undone(store):
+    client, flag = store
+    fill(client, b"logs/", 0.85)
+    data = fill(client, b"app/", 0.87)
+    with writer(client):
+        accident = client.delete("app/", prefix=True).revision
+        client.put_many({"app/tmp/a": "1", "app/tmp/b": "2"})
+        client.delete("app/tmp/", prefix=True)
+        told = rescue("pykvctl undo", client, flag, 0)
+        assert values(client, "app/") == {}
+        command = re.search(f"`pykvctl (undo [^`]* --rev {accident}[^`]*)`", told)[1]
+        assert run_cli(shlex.split(command), {})[2] == 0
+    assert values(client, "app/") == data
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("settings", ["init", "open"])
+def test_a_time_before_the_first_start_reads_the_restored_state(tmp_path, settings):
+    config = pykvd.Config(auto_compaction_retention="1h", early_compaction=True, **CONFIG)
+    with pykvd.serve(config, data_dir=tmp_path / "old", port=None) as old, old.client() as client:
+        fill(client, b"logs/", 0.85)
+        client.put("counter", "saved")
+        client.maintenance.save_snapshot(tmp_path / "saved.db")
+    # The times of revisions are exact to a second.
+    moment = time.time() + 1.1
+    restore_snapshot(tmp_path / "saved.db", Target(data_dir=tmp_path / "new"))
+    wait_until(lambda: time.time() > moment, "the moment to pass")
+    with ExitStack() as stack:
+        if settings == "open":
+            client = stack.enter_context(pykvd.open(tmp_path / "new", pykvd.Config(**CONFIG)))
+        else:
+            server = stack.enter_context(pykvd.serve(config, data_dir=tmp_path / "new", port=None))
+            client = stack.enter_context(server.client())
+        with writer(client):
+            wait_until(lambda: client.get_text("counter") == "1", "the writer")
+            assert client.get("counter", revision=client.revision_at(moment)).value == b"saved"
