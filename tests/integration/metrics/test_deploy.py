@@ -67,6 +67,7 @@ CONSTANT = {
     "pykvd_setting_info",
     "pykvd_store_skipped_revisions",  # set by a restore: tests/integration/store has one
     "pykvd_unsafe_no_fsync",
+    "pykvd_v2_unprotected",  # set by an older release: tests/integration/v2 has such a store
     "pykvd_version",
 }
 #: What tests/integration/doctor moves, with other clusters, other members and a busy machine.
