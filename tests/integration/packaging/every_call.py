@@ -151,6 +151,7 @@ def use_queues(make_queue, client, *priority):
     assert claimed.put_back(claimed.failed()[0])
     assert claimed.counts().waiting == 1
     key = taken.put("4", *priority)
+    assert taken.status(key) == "waiting"
     refused(TimeoutError, lambda: taken.result(key, timeout=0.1))
     stop = threading.Event()
 
