@@ -28,6 +28,7 @@ Two rules make the moves safe:
    its running jobs. So one comparison of that key is enough for a write that deletes many finished
    jobs and takes as many new ones. A running job may still be deleted, by `cancel` or by a worker
    whose earlier attempt has succeeded late (`removal`); deleting it again does no harm.
+   Only a job without a name ends in that write, since a name may have got a new value.
 
 Commands such as `pykvctl undo` and `pykvctl import` write keys without regard to markers. So
 workers delete a marker that has no payload, and give a new marker to a payload that has none.
