@@ -123,7 +123,7 @@ def test_the_manuals_screenshots_can_be_taken_from_a_live_cluster(
                 page = tab.open("#/key//shop/config/limits?tab=history")
                 shoot(page, "history", ".diff")
                 with working(client):
-                    page.set_viewport_size(SIZE | {"height": 760})
+                    page.set_viewport_size(SIZE | {"height": 880})
                     client.queue("mail").put("welcome")
                     page = tab.open("#/queues")
                     for waiting in (12, 30, 41, 36):
