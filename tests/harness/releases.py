@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from pykvd.common.levels import Level
 from tests.harness.server import PYKVD, Kind
 
 REPOSITORY = Path(__file__).parents[2]
@@ -52,6 +53,8 @@ HIGHEST_LEVELS = {
     "0.16.0": 7,
 }
 FIRST, *_, LAST = RELEASES
+#: The last release whose highest feature level is below today's.
+BELOW_LEVEL = [each for each, level in HIGHEST_LEVELS.items() if level < max(Level)][-1]
 #: The releases that may run in one cluster with today's.
 PEERS = list(RELEASES)[list(RELEASES).index("0.15.0") :]
 

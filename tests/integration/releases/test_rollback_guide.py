@@ -11,7 +11,7 @@ from pykvctl.errors import CommandError
 from pykvctl.provisioning.release import Release
 from pykvctl.provisioning.restoring import Backup, restore
 from tests.harness import PYKVD, running
-from tests.harness.releases import HIGHEST_LEVELS, LAST
+from tests.harness.releases import BELOW_LEVEL, HIGHEST_LEVELS
 from tests.integration.docs.samples import sample
 from tests.unit.pykvctl.provisioning.local_site import MARKS, Site
 
@@ -22,7 +22,7 @@ class Host(Site):
     """Each start of the member runs the installed release on the data, with the level's hold."""
 
     def __init__(self, root, old):
-        self.kinds = {"first": PYKVD, LAST: old}
+        self.kinds = {"first": PYKVD, BELOW_LEVEL: old}
         self.feature_level = 0
         super().__init__(root)
 
@@ -42,7 +42,7 @@ class Host(Site):
             holds = self.hosts[name].running_with.get("ETCD_HOLD_LEVEL", "false")
             with self.serving(f"--hold-level={holds}"):
                 pass
-        return f"{HIGHEST_LEVELS[LAST]} {LAST}" if step == "build" else output
+        return f"{HIGHEST_LEVELS[BELOW_LEVEL]} {BELOW_LEVEL}" if step == "build" else output
 
     def level(self, _):
         return self.feature_level
@@ -52,16 +52,16 @@ class Host(Site):
             case ["pykvctl", "hosts", "restore", "--snapshot", file]:
                 restore(self.rollout(), Backup(file, str(self.root / file), []), str)
             case ["pykvctl", "hosts", "install", "./pykvd-VERSION"]:
-                self.rollout().install(self.folder.hosts, Release(LAST, "", {}, False))
+                self.rollout().install(self.folder.hosts, Release(BELOW_LEVEL, "", {}, False))
             case _:
                 command = line.replace("pykvd-cluster/", "folder/")
                 subprocess.run(["sh", "-c", command], cwd=self.root, check=True)
 
 
-@pytest.mark.parametrize("old", [LAST], indirect=True)
-def test_the_guide_takes_a_cluster_whose_level_was_raised_back_to_the_last_release(old, tmp_path):
+@pytest.mark.parametrize("old", [BELOW_LEVEL], indirect=True)
+def test_the_guide_takes_a_cluster_whose_level_was_raised_back_to_an_earlier_release(old, tmp_path):
     host = Host(tmp_path, old)
-    host.hosts["a"].release = LAST
+    host.hosts["a"].release = BELOW_LEVEL
     with host.serving() as client:
         client.put("k", "before the upgrade")
         client.maintenance.save_snapshot(tmp_path / "before-upgrade.db")
@@ -74,7 +74,7 @@ def test_the_guide_takes_a_cluster_whose_level_was_raised_back_to_the_last_relea
 
     for line in lines:
         host.follow(line)
-    assert host.hosts["a"].release == LAST
+    assert host.hosts["a"].release == BELOW_LEVEL
     with host.serving() as client:
         assert client.get_text("k") == "before the upgrade"
         assert client.put("k", "new").revision > lost
