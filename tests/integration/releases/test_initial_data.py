@@ -10,7 +10,7 @@ from pykvd.client import errors
 from pykvd.common.levels import LOWEST
 from tests.harness import wait_until
 from tests.harness.backups import Backups
-from tests.harness.releases import HIGHEST_LEVELS, LAST
+from tests.harness.releases import BELOW_LEVEL, HIGHEST_LEVELS, LAST
 from tests.harness.server import memory_directory
 from tests.integration.cluster.cluster import clustered
 
@@ -59,12 +59,12 @@ def restore_by(release, words, member):
 RESTORES = [
     (release, start)
     for release, level in HIGHEST_LEVELS.items()
-    for start in ("etcd", "later", "bumped")
-    if level >= LOWEST or (start == "etcd" and release != "0.1.0")
+    for start in ("later", "bumped")
+    if level >= LOWEST
 ]
 
 
-@pytest.mark.in_ci(f"{LAST}-etcd")
+@pytest.mark.in_ci(f"{LAST}-later")
 @pytest.mark.parametrize(("old", "start"), RESTORES, indirect=["old"])
 def test_members_that_two_releases_restored_from_one_snapshot_form_a_cluster(backups, old, start):
     words = ["snapshot", "restore", backups.home / start]
@@ -81,8 +81,8 @@ def test_members_that_two_releases_restored_from_one_snapshot_form_a_cluster(bac
             assert len(client.range("key", prefix=True)) == 7
 
 
-@pytest.mark.parametrize("old", [LAST], indirect=True)
-def test_a_restored_cluster_with_a_member_of_the_last_release_skips_only_the_bump(backups, old):
+@pytest.mark.parametrize("old", [BELOW_LEVEL], indirect=True)
+def test_a_restored_cluster_with_a_member_of_an_earlier_level_skips_only_the_bump(backups, old):
     with clustered(["n1", "n2"]) as cluster:
         cluster["n1"].kind = old
         for member in cluster:
@@ -93,15 +93,19 @@ def test_a_restored_cluster_with_a_member_of_the_last_release_skips_only_the_bum
         assert revision == cluster.wait_equal() < 2 * backup.BUMP_REVISION
 
 
-@pytest.mark.parametrize("old", ["0.14.1"], indirect=True)
-def test_a_member_that_was_restored_without_the_history_of_the_others_stays_out(backups, old):
-    """Up to 0.14.1 a restore from an archive discarded the history."""
-    revision = backups.revisions["later backup"]
+@pytest.mark.parametrize(
+    ("old", "start"), [("0.14.1", "later backup"), ("0.16.0", "etcd")], indirect=["old"]
+)
+def test_a_member_that_an_earlier_release_has_restored_differently_stays_out(backups, old, start):
+    """Up to 0.14.1 an archive lost its history, and up to 0.16.0 etcd's data began at level 1."""
+    words = ["snapshot", "restore", backups.home / start]
+    if start == "later backup":
+        words = ["backup", "restore", backups.archive, f"--revision={backups.revisions[start]}"]
     with clustered() as cluster:
         first, *others = cluster
-        restore_by(old, ["backup", "restore", backups.archive, f"--revision={revision}"], first)
+        restore_by(old, words, first)
         for member in others:
-            restore(backups, "later backup", member)
+            restore(backups, start, member)
         for member in cluster:
             member.spawn()
         wait_until(lambda: "began with different data" in first.log_text(), "the refusal")
