@@ -106,9 +106,18 @@ def test_a_migration_back_to_etcd_preserves_the_keys_and_refuses_another_source(
     subprocess.run(restore, check=True, env={"ETCDCTL_API": "3"}, capture_output=True)
     newest = change(ours, 10)
     try:
-        theirs.start()
-        told = ctl("migrate-from", ours.endpoint, "--until-level", server=theirs)
-        assert told.splitlines()[-1] == f"level at revision {newest}"
+        # An etcd with leases is refused unless the command has started first.
+        words = ["migrate-from", ours.endpoint, "--until-level", f"--endpoints={theirs.endpoint}"]
+        with subprocess.Popen(
+            [sys.executable, "-m", "pykvctl", *words],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        ) as command:
+            assert any("waiting for the destination" in line for line in command.stdout)
+            theirs.start()
+            told = command.stdout.read()
+        assert (command.returncode, told.splitlines()[-1]) == (0, f"level at revision {newest}")
         first, second = (answers(each, range(2, newest + 1)) for each in (ours, theirs))
         assert {k: v for k, v in first.items() if "lease" not in k} == {
             k: v for k, v in second.items() if "lease" not in k
