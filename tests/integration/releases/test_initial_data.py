@@ -67,7 +67,7 @@ RESTORES = [
 @pytest.mark.in_ci(f"{LAST}-later")
 @pytest.mark.parametrize(("old", "start"), RESTORES, indirect=["old"])
 def test_members_that_two_releases_restored_from_one_snapshot_form_a_cluster(backups, old, start):
-    words = ["snapshot", "restore", backups.home / start]
+    words = ["snapshot", "restore", backups.home / start, "--bump-revision=0"]
     if start == "bumped":
         words = ["snapshot", "restore", backups.home / "snapshot"]
         words += ["--bump-revision=1000", "--mark-compacted"]
