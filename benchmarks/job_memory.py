@@ -5,6 +5,7 @@ Of a hundred jobs, one has a name, and another fails at its first attempt.
 
 import logging
 import threading
+import time
 
 import click
 
@@ -15,7 +16,7 @@ from benchmarks.servers import lone_server
 from pykvd.client import Job, Retry
 
 _BATCH = 100
-_READINGS = 10
+_READINGS = 20
 _VALUE = "v" * 256
 #: The producer waits while this many jobs have not run, so that no backlog takes memory.
 _BACKLOG = 10 * _BATCH
@@ -23,8 +24,9 @@ _BACKLOG = 10 * _BATCH
 
 @click.command("job-memory", Measurement, help=__doc__, servers="pykvd")
 @amount("--jobs", 1_000_000, "In all.")
+@amount("--rate", 1000, "The most jobs in a second; the history within the retention follows it.")
 @amount("--retention", 20, "Seconds of history that the server keeps.")
-def command(name: str, jobs: int, retention: int) -> Readings:
+def command(name: str, jobs: int, rate: int, retention: int) -> Readings:
     logging.getLogger("pykvd.jobs").setLevel(logging.CRITICAL)
     room = threading.Semaphore(_BACKLOG)
     stop = threading.Event()
@@ -44,12 +46,14 @@ def command(name: str, jobs: int, retention: int) -> Readings:
         worker.start()
         try:
             for done in range(_BATCH, jobs + 1, _BATCH):
+                next_batch_at = time.monotonic() + _BATCH / rate
                 for _ in range(_BATCH):
                     room.acquire()
                 queue.put(_VALUE, name=str(done))
                 queue.put_many(["fails once", *[_VALUE] * (_BATCH - 2)])
                 if done % max(_BATCH, jobs // _READINGS) == 0:
                     yield f"after {done:,} jobs", {"memory, MB": server.megabytes()}
+                time.sleep(max(0, next_batch_at - time.monotonic()))
         finally:
             stop.set()
             worker.join()
