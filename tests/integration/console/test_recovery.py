@@ -537,7 +537,7 @@ def test_a_lost_revision_is_called_lost_and_long_revisions_fit_a_phone(browser, 
     with console(browser, own_server.url, viewport={"width": 360, "height": 700}) as tab:
         for address in ("key//app/key?rev", "keys//app/?rev", "key//app/key?tab=history&at"):
             page = tab.open(f"#/{address}={lost}")
-            page.locator(".pane").get_by_text(f"Revision {lost} was lost when a backup").wait_for()
+            page.locator(".pane").get_by_text(f"Revision {lost} was lost when the store").wait_for()
         for address, shown in (
             ("key//app/key?tab=history", f"Revision {revision - 1}"),
             ("keys//app/?tab=deleted", f"revision {revision}"),
