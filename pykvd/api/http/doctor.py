@@ -127,10 +127,10 @@ class Doctor:
 
     def _shown_to(self, exchange: Exchange) -> Callable[[str], str]:
         """Return the function that gives the value of a private label as the caller may see it."""
-        auth = self._applier.auth
-        if not auth.enabled or self._passes(exchange, self._access.require_admin):
+        token = exchange.head.headers.get("authorization")
+        if self._access.is_admin(_Caller({"token": token} if token else {}, exchange.peer)):
             return str
-        return cache(partial(code_of, auth.shared_secret()))
+        return cache(partial(code_of, self._applier.auth.shared_secret()))
 
     def history(self, exchange: Exchange) -> Response:
         """Return the snapshots of metrics that cover the last `?window=` seconds."""

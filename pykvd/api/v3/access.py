@@ -195,6 +195,15 @@ class Access:
         """Return the caller, who needs the root role. Raises RpcError."""
         return self.permit(call, action, self._auth.check_admin)
 
+    def is_admin(self, call: Asking) -> bool:
+        """Whether auth is off or the caller has the root role; a no is not logged as a denial."""
+        try:
+            if self._auth.enabled:
+                self._auth.check_admin(self._identify(call))
+        except RpcError:
+            return False
+        return True
+
     def require_lasting_admin(self, call: Asking, action: str) -> Callable[[], None]:
         """Require the root role for a long call; return a function that checks the role again."""
         caller = self.require_admin(call, action)

@@ -69,6 +69,16 @@ def test_others_get_codes_which_root_can_look_up(tmp_path, monkeypatch):
             assert ("tenants/" in told, "acme-billing" in told) == sees
 
 
+def test_a_scrape_with_another_login_than_roots_is_not_logged_as_denied(tmp_path, caplog):
+    config = pykvd.Config(unsafe_no_fsync=True, bcrypt_cost=4)
+    with pykvd.serve(config, data_dir=tmp_path, port=0) as server, server.client() as client:
+        protect(client)
+        # A reverse proxy passes on the login that it has asked for itself.
+        for token in (token_of(server.endpoint, "stranger"), "Basic YTpi"):
+            assert "code-" in page(server.endpoint, "/metrics", token)
+    assert "request denied" not in caplog.text
+
+
 def test_a_code_is_the_same_on_all_members():
     with clustered(("n1", "n2"), (*QUICK, "--bcrypt-cost=4")) as cluster:
         cluster.start()
