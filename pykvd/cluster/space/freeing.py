@@ -157,7 +157,7 @@ class Freeing:
                 self.holds_writes = False
 
     async def compact_for_alarm(self) -> None:
-        """During NOSPACE, compact all history if the file can then shrink enough to end it."""
+        """During NOSPACE, compact all history if only then the file can shrink enough to end it."""
         clock = asyncio.get_running_loop().time
         started = clock()
         usage = self._usage
@@ -166,6 +166,8 @@ class Freeing:
             return
         # The alarm ends below SHORT, after a defragmentation, which must be worth its cost.
         goal = min(SHORT * usage.limit, usage.size - WORTH * usage.limit)
+        if usage.used < goal and self._has_room_for_copy(self._log_margin()):
+            return
         if await self._would_free(usage.used - goal):
             await self.compact_all()
         else:
@@ -272,10 +274,15 @@ class Freeing:
         if not self._defragments or not self._usage.is_short() or self._sweeper.sweeping:
             return
         if self._wasted_bytes() >= WORTH * self._usage.limit:
-            # The write-ahead log grows during the copy, and a full disk would stop the member. So
-            # leave a margin, unless disk space is preallocated for the log (`watches_disk`).
-            margin = max(SPARE_BYTES, int(LOG_MARGIN * self._usage.limit))
-            await self._defragment(margin=0 if self.watches_disk else margin)
+            await self._defragment(margin=self._log_margin())
+
+    def _log_margin(self) -> int:
+        # The write-ahead log grows during the copy, and a full disk would stop the member. So leave
+        # a margin, unless disk space is preallocated for the log (`watches_disk`).
+        return 0 if self.watches_disk else max(SPARE_BYTES, int(LOG_MARGIN * self._usage.limit))
+
+    def _has_room_for_copy(self, margin: int) -> bool:
+        return self._backend.size_in_use + margin <= self._free_bytes()
 
     async def defragment_for_disk(self) -> None:
         """Defragment a mostly empty file to give its space back to a full disk. Logs errors."""
@@ -304,7 +311,7 @@ class Freeing:
         before = self._backend.size
         if started < self._rest_until:
             return
-        if self._backend.size_in_use + margin > self._free_bytes():
+        if not self._has_room_for_copy(margin):
             self._postpone("the disk has no room for a copy of the store")
             return
         try:

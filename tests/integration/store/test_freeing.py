@@ -168,6 +168,24 @@ def test_a_full_store_keeps_a_deletion_until_dropping_it_ends_the_alarm(serving,
         wait_for_room(client)
 
 
+def test_a_full_store_keeps_its_history_if_a_defragmentation_is_enough(serving, monkeypatch):
+    monkeypatch.setattr(freeing, "REST", 0)
+    with serving(early_compaction=True, auto_disarm=False) as client:
+        fill_with_live_keys(client, VALUE)
+    with serving(auto_disarm=False) as client:
+        for key in client.range("", prefix=True, keys_only=True).kvs:
+            before = client.delete(key.key).revision
+            client.compact(before, physical=True)
+            if client.maintenance.status().db_size_in_use < 0.77 * QUOTA:
+                break
+        client.delete("19/", prefix=True)
+    with serving(early_compaction=True, auto_disarm=False) as client:
+        wait_for_checks(monkeypatch)
+        assert client.range("19/", prefix=True, revision=before).kvs
+    with serving(early_compaction=True) as client:
+        wait_for_room(client)
+
+
 def test_a_write_drops_history_early_only_if_it_then_fits(serving):
     with serving(early_compaction=True) as client:
         client.put("orders", "precious")
