@@ -136,7 +136,8 @@ def save_unwritten(engine: Engine, pairs: Iterable[KeyValue | Pair], flags: Sequ
     leases = ", without their leases" if has_leases else ""
     return (
         f"the old values of {counted(count)} that may not be written are saved in {name}: if the "
-        f"history is compacted, `{command}` writes them{leases}. Delete the file afterwards"
+        f"history is compacted, `{command}` writes them{leases}. That overwrites newer values, so "
+        "try --dry-run first. Delete the file afterwards"
     )
 
 
