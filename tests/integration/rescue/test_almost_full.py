@@ -122,6 +122,9 @@ def test_two_deletions_are_listed_and_the_named_one_is_undone(store):
     client, flag = store
     fill(client, b"logs/", 0.85)
     data = fill(client, b"app/", 0.87)
+    # So full a store may drop the older half of its revisions. Keep the accident in the newer half.
+    for _ in range(2000):
+        client.put("counter", "0")
     with writer(client):
         accident = client.delete("app/", prefix=True).revision
         client.put_many({"app/tmp/a": "1", "app/tmp/b": "2"})
