@@ -117,12 +117,12 @@ def test_no_role_is_chosen_before_the_user_chooses_one(browser, server, root):
     with console(browser, server.url) as tab:
         page = tab.open("#/access")
         log_in(page)
-        before = root.auth.user_roles("ann")
-        press(page.get_by_role("region", name="ann").first, "Grant a role")
+        before = root.auth.user_roles("bob")
+        press(page.get_by_role("region", name="bob").first, "Grant a role")
         dialog = page.get_by_role("dialog")
         press(dialog, "Grant")
         assert dialog.get_by_role("alert").inner_text().startswith("Role: ")
-        assert root.auth.user_roles("ann") == before
+        assert root.auth.user_roles("bob") == before
 
 
 def test_root_types_its_new_password_twice_and_stays_logged_in(browser, server, root):
@@ -145,7 +145,8 @@ def test_root_types_its_new_password_twice_and_stays_logged_in(browser, server, 
 
 def test_a_user_is_not_told_that_there_are_no_quotas_if_it_may_see_none(browser, server, root):
     root.quotas.set("/secret/", max_keys=100)
+    root.auth.add_user("guest", "pw")
     with console(browser, server.url) as tab:
         page = tab.open("#/cluster")
-        log_in(page, "ann")
+        log_in(page, "guest")
         page.get_by_text("There are none that you may see.").wait_for()
