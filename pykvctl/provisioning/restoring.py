@@ -21,9 +21,12 @@ from pykvctl.provisioning import disk, expiry
 from pykvctl.provisioning.folder import ClusterFolder
 from pykvctl.provisioning.health import Health
 from pykvctl.provisioning.rollout import Rollout
+from pykvd.common.clock_revisions import clock_revision
 from pykvd.common.files import durable
 from pykvd.common.formats import BUMP_REVISION
 
+#: The old cluster still serves while the backup is read, and makes fewer revisions than this.
+_LEAST_MARGIN = 10_000_000
 #: Rerunning a restore within this many seconds counts as a retry of it. A later run may be the
 #: user's response to another accident.
 RETRY_S = 3600
@@ -300,7 +303,8 @@ def _raise_revision(rollout: Rollout, backup: Backup, host: str, label: str, ser
     the new revision.
     """
     old = served or max(_revision(rollout, each) for each in rollout.states)
-    needed = old + BUMP_REVISION // 2
+    margin = _margin(old)
+    needed = old + margin // 2
     new = _revision(rollout, host, label)
     if needed <= max(BUMP_REVISION, new):
         return new
@@ -312,9 +316,21 @@ def _raise_revision(rollout: Rollout, backup: Backup, host: str, label: str, ser
 
     # The restored revision must exceed `old`, the old cluster's. But --bump-revision is added to
     # the backup's revision, which is unknown here, so a bump of `old` could double the revision. So
-    # restore with the usual bump first. If that is too low, restore again and add the shortfall.
-    new = prepare(BUMP_REVISION)
-    return new if needed <= new else prepare(old - new + 2 * BUMP_REVISION)
+    # restore with the margin first. If that is too low, restore again and add the shortfall.
+    new = prepare(margin)
+    return new if needed <= new else prepare(old - new + 2 * margin)
+
+
+def _margin(old: int) -> int:
+    """Return how far above the old cluster's revision `old` the restored data must lie.
+
+    After an earlier recovery, revisions lie just behind the clock. A billion more would put the
+    cluster hours ahead of the clock, and a later restore of a snapshot would begin below it.
+    """
+    behind = clock_revision(time.time_ns()) - old
+    if old <= BUMP_REVISION or behind <= 0:
+        return BUMP_REVISION
+    return min(BUMP_REVISION, max(_LEAST_MARGIN, behind // 2))
 
 
 def _prepare(rollout: Rollout, backup: Backup, host: str, label: str, revision: int) -> None:
@@ -326,7 +342,7 @@ def _prepare(rollout: Rollout, backup: Backup, host: str, label: str, revision: 
             "prepare_snapshot",
             label,
             str(revision),
-            str(BUMP_REVISION),
+            str(_margin(revision)),
             extra={"snapshot": Path(backup.snapshot)},
         )
     else:

@@ -3,10 +3,11 @@
 import time
 from typing import NamedTuple
 
+from pykvd.common.clock_revisions import clock_revision
 from pykvd.common.formats import BUMP_REVISION
 from pykvd.common.levels import Level
 from pykvd.offline.reporting import RestoreReport
-from pykvd.store.apply.recoveries import Recovery, clock_revision
+from pykvd.store.apply.recoveries import Recovery
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.gaps import marker_records
 from pykvd.store.mvcc.integrity.running_crc import Digest

@@ -8,12 +8,12 @@ lost members may have given out revisions that this member never saw.
 """
 
 from pykvd.cluster.node.reconfigurer import as_conf_change
+from pykvd.common.clock_revisions import clock_revision
 from pykvd.common.levels import Level
 from pykvd.pb.pykvd_pb2 import LevelRequest
 from pykvd.raft import ConfChange, ConfChangeKind, EntryKind, HardState
 from pykvd.store.apply.cluster_state import Skip, identity_request
 from pykvd.store.apply.commands import BatchId, Command, encode_batch
-from pykvd.store.apply.recoveries import clock_revision
 from pykvd.store.datadir.storage import Storage
 from pykvd.store.membership import Action, Member, MemberChange
 from pykvd.store.wal import EntryRecord
@@ -57,7 +57,8 @@ def expel_others(storage: Storage, identity: str, time_ns: int, *, holds_level: 
     # Promote the remaining member before removing the others, since it may be a learner.
     changes = [_change(Action.PROMOTE, own), *(_change(Action.REMOVE, each) for each in others)]
     contents = [(EntryKind.CONF_CHANGE, as_conf_change(change).encode()) for change in changes]
-    request = identity_request(identity, replaces=True, skip=Skip(clock_revision(time_ns)))
+    skip = Skip(clock_revision(time_ns), relies_on_clock=True)
+    request = identity_request(identity, replaces=True, skip=skip)
     commands = [(Command.PUBLISH, request.SerializeToString())]
     if not holds_level:
         commands.insert(0, (Command.LEVEL, LevelRequest(level=Level.V0_16).SerializeToString()))

@@ -14,6 +14,7 @@ from pykvd.store.mvcc.tables import FORMAT_KEY, IDENTITY_KEY, META_TABLE, SNAPSH
 #: name. Releases 0.1.0 and 0.2.0 ignore a PUBLISH for an unknown member, so a new cluster can get
 #: an identity before it knows the releases of all its members.
 NO_MEMBER: Final = 0
+_RELIES_ON_CLOCK = "clock"
 
 
 class Skip(NamedTuple):
@@ -29,19 +30,31 @@ class Skip(NamedTuple):
 
     It is 0 after --force-new-cluster.
     """
+    relies_on_clock: bool = False
+    """Whether a forced cluster that follows the clock jumps only to the clock.
+
+    0.16.0 neither sets nor reads this, and jumps by a billion revisions or more.
+    """
 
 
 def identity_request(
     identity: str, *, replaces: bool = False, skip: Skip | None = None
 ) -> rpc.Member:
     """Build the PUBLISH command that offers a new cluster an identity, or replaces its identity."""
-    numbers = map(str, skip or ())
-    return rpc.Member(ID=NO_MEMBER, name=identity, isLearner=replaces, clientURLs=numbers)
+    request = rpc.Member(ID=NO_MEMBER, name=identity, isLearner=replaces)
+    if skip:
+        request.clientURLs.extend([str(skip.clock), str(skip.restored)])
+        if skip.relies_on_clock:
+            request.peerURLs.append(_RELIES_ON_CLOCK)
+    return request
 
 
 def skip_in(request: rpc.Member) -> Skip | None:
-    """Return the `Skip`, if any, that `identity_request` has encoded in the field `clientURLs`."""
-    return Skip(*map(int, request.clientURLs)) if request.clientURLs else None
+    """Return the `Skip`, if any, that `identity_request` has encoded in the fields for URLs."""
+    if not request.clientURLs:
+        return None
+    clock, restored = map(int, request.clientURLs)
+    return Skip(clock, restored, _RELIES_ON_CLOCK in request.peerURLs)
 
 
 def split_identity(former: str, fresh: str) -> str:

@@ -11,24 +11,13 @@ than any cluster writes.
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
+from pykvd.common.clock_revisions import clock_revision
 from pykvd.common.formats import BUMP_REVISION, marker_key
 from pykvd.store.mvcc.gaps import SMALLEST_BUMP, Gap
 from pykvd.store.mvcc.tables import META_TABLE, RECOVERY_KEY, RESTORED_KEY
 
 if TYPE_CHECKING:
     from pykvd.store.mvcc.store import Store
-
-#: 2026-01-01 in nanoseconds since the Unix epoch.
-_EPOCH_NS = 1_767_225_600 * 10**9
-#: The nanoseconds of wall-clock time that `clock_revision` counts as one revision. At this rate
-#: revisions stay below 10**14 until 2057, so even clients in Lua, which prints 14 digits of a
-#: number, show them exactly.
-_NS_PER_REVISION = 10_000
-
-
-def clock_revision(time_ns: int) -> int:
-    """Return a wall-clock time as a revision: in units of 10 microseconds since 2026."""
-    return max(0, time_ns - _EPOCH_NS) // _NS_PER_REVISION
 
 
 class Recovery(NamedTuple):
@@ -103,6 +92,20 @@ class Recoveries:
         if relies_on_clock and clock < self.last.clock:
             return self._store.revision + BUMP_REVISION
         return clock
+
+    def begin_forced(self, clock: int, *, relies_on_clock: bool) -> None:
+        """Skip to a forced cluster's first revision.
+
+        After an earlier recovery, revisions lie just behind the clock. Another billion would put
+        the cluster hours ahead of the clock, and a later restore would begin below it. So such a
+        cluster skips only to the clock, unless the clock is behind the data, and so must be wrong.
+        """
+        revision = self._store.revision
+        if relies_on_clock and BUMP_REVISION < revision < clock:
+            self.last = self.last._replace(revision=0)
+            self.begin(revision, clock)
+        else:
+            self.begin(revision + BUMP_REVISION, clock)
 
     def begin(self, floor: int, clock: int) -> None:
         """Skip to a recovered cluster's first revision, at least `floor`, and record the recovery.

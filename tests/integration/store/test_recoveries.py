@@ -17,8 +17,8 @@ from pykvd.backup import BUMP_REVISION, ArchiveError, Target, restore, restore_s
 from pykvd.client import errors
 from pykvd.cluster.node.machine import THIS_MACHINE
 from pykvd.cluster.node.node import Node
+from pykvd.common.clock_revisions import clock_revision
 from pykvd.offline.convert import convert_snapshot
-from pykvd.store.apply.recoveries import clock_revision
 from pykvd.store.mvcc.backend.environment import Environment
 from pykvd.store.mvcc.errors import CorruptStoreError
 from tests.harness import PYKVD, wait_until
@@ -258,6 +258,25 @@ def test_a_forced_survivor_repeats_no_revision_that_it_has_missed(tmp_path):
             assert revision > max(missed, known + BUMP_REVISION)
             missed = revision
             survivor.stop()
+
+
+@pytest.mark.parametrize("snapshot", [7], indirect=True)
+def test_a_restore_begins_above_a_cluster_that_was_restored_and_then_forced(snapshot, tmp_path):
+    with clustered(("n1", "n2")) as cluster:
+        survivor, lost = cluster
+        for member in cluster:
+            restore_snapshot(snapshot, target_of(member))
+        start(cluster)
+        with pykvd.Client(survivor.endpoint, timeout=60) as client:
+            restored = client.put("k", "restored").revision
+            client.maintenance.save_snapshot(tmp_path / "restored.db")
+        lost.kill()
+        survivor.stop()
+        (survivor.data / "force-new-cluster").touch()
+        before = now()
+        survivor.start()
+        forced = put(survivor)
+    assert restored < before < forced < first_revision(tmp_path / "restored.db", tmp_path / "last")
 
 
 def test_a_forced_survivor_skips_under_a_held_level_and_an_older_release_joins_it(tmp_path):
