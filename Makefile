@@ -14,10 +14,10 @@ FLAGS ?=
 QUIET_LOG := $(if $(ETCD_LOG_LEVEL),,--log-level warn) $(if $(ETCD_LOG_FORMAT),,--log-format console)
 ROUNDS ?= 20
 MINUTES ?= 30
-SEED ?= 1
 FUZZ_SECONDS ?= 600
 FIRST ?= 0
-N ?= 20000
+# The seeds of `sim` and `recipes`: one to show, or many to run.
+SEEDS = $(if $(SEED),--seed $(SEED),--first $(FIRST) --many $(or $(N),100))
 TESTS ?= tests
 SERVERS ?= pykvd,$(shell command -v cc >/dev/null && echo build/compiled,)etcd
 BY_FILE := --dist loadfile --no-loadscope-reorder
@@ -42,8 +42,8 @@ BUILD ?= pure
 COMPILED_LONG := $(if $(filter compiled,$(BUILD)),$(COMPILED_PYTEST))
 LONG := -p tests.harness.long -n 3 --dist worksteal --hypothesis-profile=long --timeout 1800
 
-.PHONY: help run cluster test integration costly interop long lint format check generate protos twins conformance bench crash sim sim-many fuzz soak audit \
-	recipes recipes-many links hosts full-size release-check lowest unpinned dist compiled compiled-core docs clean
+.PHONY: help run cluster test integration costly long lint format check generate conformance bench crash sim fuzz soak audit \
+	recipes links hosts full-size release-check lowest unpinned dist compiled compiled-core docs clean
 .PHONY: windows arm64 mutants newest newest-build compiled-quick
 
 help:
@@ -56,7 +56,6 @@ help:
 	@echo "make cluster      three members on this machine, data in ./cluster.etcd"
 	@echo "make integration  the tests that make test leaves out, except the costly and long ones"
 	@echo "make costly       the tests that CI leaves to the release check, except the long ones"
-	@echo "make interop      the tests with etcd, its clients, a browser or an object store"
 	@echo "make long         the long tests, with new random runs of the models and simulations;"
 	@echo "                  PART=3/12 runs a part, and a stopped run goes on where it was"
 	@echo "make hosts        the image, and the manual on containers with systemd or a kubelet (needs root)"
@@ -65,15 +64,11 @@ help:
 	@echo "make arm64        the store, the log and conformance under qemu; move data there and back"
 	@echo "make release-check  what CI leaves out and a release needs; resumes"
 	@echo "make check        lint, test and integration: what a change must pass"
-	@echo "make protos       generate only pykvd/pb and the OpenAPI description"
-	@echo "make twins        generate only the blocking client"
 	@echo "make conformance  compare answers with a real etcd (needs etcd and etcdctl)"
 	@echo "make bench        compare the speed of SERVERS: pure Python, compiled, and a real etcd"
 	@echo "make crash        kill and restart a node ROUNDS times and look for lost writes"
-	@echo "make sim          show the simulated cluster of SEED, line by line"
-	@echo "make sim-many     run N seeds of the simulation, from FIRST on, on all cores"
-	@echo "make recipes      show the run of SEED in the model of the client's recipes, line by line"
-	@echo "make recipes-many run N seeds of that model, from FIRST on, on all cores"
+	@echo "make sim          run N simulated clusters, from the seed FIRST on; or show that of SEED, line by line"
+	@echo "make recipes      the same for the model of the client's recipes"
 	@echo "make links        compare with the last release on random histories of slow and dead links"
 	@echo "make mutants      plant small faults in FILES, and list those that the quick tests, or TESTS, miss"
 	@echo "make fuzz         fuzz each of our parsers, or TARGETS, for FUZZ_SECONDS"
@@ -117,7 +112,7 @@ cluster: $(VENV)/.run
 	@exec $(BIN)/python -m pykvd.embedded --log-level warn $(FLAGS)
 
 # Without compiled modules every process that a test starts would compile pykvd anew.
-test integration costly interop long links full-size release-check unpinned dist compiled compiled-quick bench windows arm64: export PYTHONDONTWRITEBYTECODE =
+test integration costly long links full-size release-check unpinned dist compiled compiled-quick bench windows arm64: export PYTHONDONTWRITEBYTECODE =
 
 # Without a path or -m, pytest runs the quick tests (tests/harness/plain_run.py).
 test: $(VENV)/.test
@@ -129,9 +124,6 @@ integration: $(VENV)/.dev
 # Status 5 says that TESTS has no such test.
 costly: $(VENV)/.dev
 	$(BIN)/python -m pytest $(FEWER_WORKERS) -m "costly and not long" $(TESTS) $(FLAGS) || [ $$? = 5 ]
-
-interop: $(VENV)/.dev
-	$(BIN)/python -m pytest $(FEWER_WORKERS) -m "not long and interop"
 
 long: $(VENV)/.dev $(if $(COMPILED_LONG),build/compiled)
 	PYKVD_TEST_SEED=$(LONG_SEED) $(or $(COMPILED_LONG),$(BIN)/python -m pytest) $(LONG) --part=$(PART) \
@@ -174,21 +166,16 @@ format: $(VENV)/.dev
 
 check: lint test integration
 
-# In this order, also with -j: later generators import what earlier ones write.
-generate: protos
+# In this order: later generators import what earlier ones write.
+generate: $(VENV)/.dev
+	$(BIN)/python scripts/protos.py
+	$(BIN)/python scripts/openapi.py
 	$(BIN)/python scripts/twins.py
 	$(BIN)/python scripts/cli_docs.py
 	$(BIN)/python -m scripts.python_docs
 
-protos: $(VENV)/.dev
-	$(BIN)/python scripts/protos.py
-	$(BIN)/python scripts/openapi.py
-
-twins: $(VENV)/.dev
-	$(BIN)/python scripts/twins.py
-
 conformance: $(VENV)/.dev
-	PYKVD_CONFORMANCE_N=$(N) $(BIN)/python -m pytest tests/conformance/test_differential.py
+	PYKVD_CONFORMANCE_N=$(or $(N),20000) $(BIN)/python -m pytest tests/conformance/test_differential.py
 
 bench: $(VENV)/.dev $(findstring build/compiled,$(SERVERS))
 	$(BIN)/python -m benchmarks embedded
@@ -203,16 +190,10 @@ crash: $(VENV)/.dev
 	$(BIN)/python -m tests.integration.crash --rounds $(ROUNDS)
 
 sim: $(VENV)/.dev
-	$(BIN)/python -m tests.simulation --seed $(SEED) $(FLAGS)
-
-sim-many: $(VENV)/.dev
-	$(BIN)/python -m tests.simulation --first $(FIRST) --many $(N)
+	$(BIN)/python -m tests.simulation $(SEEDS) $(FLAGS)
 
 recipes: $(VENV)/.test
-	$(BIN)/python -m tests.unit.client.simulated --seed $(SEED) $(FLAGS)
-
-recipes-many: $(VENV)/.test
-	$(BIN)/python -m tests.unit.client.simulated --first $(FIRST) --many $(N) $(FLAGS)
+	$(BIN)/python -m tests.unit.client.simulated $(SEEDS) $(FLAGS)
 
 links: $(VENV)/.test
 	$(BIN)/python -m tests.links $(FLAGS)
@@ -252,7 +233,7 @@ compiled: build/compiled $(VENV)/.dev
 
 # The subjects that have compiled modules, without slow tests and etcd; the nightly run has all.
 compiled-core:
-	$(MAKE) compiled ROUNDS=2 FLAGS="-n 3 -m 'not (long or slow or interop or costly)'" \
+	$(MAKE) compiled ROUNDS=2 FLAGS="-n 3 -m 'not (long or slow or etcd or costly)'" \
 	  TESTS="$(addprefix tests/unit/,api cluster common net raft store) tests/conformance \
 	  tests/simulation/test_simulation.py tests/integration/cluster/test_every_rpc.py"
 

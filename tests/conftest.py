@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.harness import ETCD, stray
+from tests.harness import stray
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -64,16 +64,6 @@ def pytest_runtest_teardown() -> Generator[None]:
         lines, stray.found[:] = stray.found[:], []
     if lines:
         pytest.fail("a server wrote:\n" + "\n".join(lines[:60]), pytrace=False)
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """Tests with a real etcd or a browser are `interop`; other unit tests `quick` unless `slow`."""
-    params = item.callspec.params.values() if hasattr(item, "callspec") else ()
-    with_etcd = item.get_closest_marker("etcd") or any(param is ETCD for param in params)
-    if with_etcd or "browser" in item.fixturenames:
-        item.add_marker(pytest.mark.interop)
-    elif item.path.is_relative_to(_UNIT) and not item.get_closest_marker("slow"):
-        item.add_marker(pytest.mark.quick)
 
 
 # Last, for pytest itself puts tests next to each other that share a fixture.

@@ -24,7 +24,7 @@ def _more_reads(rng: random.Random, steps: list[Step]) -> list[Step]:
     return [each for step in steps for each in (step, *rng.sample(ranges, rng.randrange(3)))]
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci
 @pytest.mark.parametrize("episode", range(3))
 def test_range_stream_returns_the_same_as_range(episode: int) -> None:
     rng = random.Random(f"{SEED}/{episode}")

@@ -1,7 +1,7 @@
-"""What CI leaves out of slow tests.
+"""Decides where each test runs, by the table in CONTRIBUTING.md.
 
-The marks `one_in_ci` and `in_ci` leave some cases to `make long`, and `tests/costly.txt` leaves
-whole tests to `make release-check`.
+The mark `in_ci` leaves some cases of a test to `make long`, and `tests/costly.txt` leaves whole
+tests to `make release-check`.
 """
 
 from collections.abc import Generator
@@ -11,15 +11,17 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness import ETCD
+
 
 @pytest.hookimpl(wrapper=True)
 def pytest_pycollect_makeitem() -> Generator[None, object, object]:
     """Here all cases of a test are together, also if the command line names only one."""
     cases = yield
-    if isinstance(cases, list) and cases:
-        if mark := cases[0].get_closest_marker("in_ci"):
+    if isinstance(cases, list) and cases and (mark := cases[0].get_closest_marker("in_ci")):
+        if mark.args:
             _keep(cases, _matching(cases, mark.args))
-        elif cases[0].get_closest_marker("one_in_ci"):
+        else:
             _require_numbers(cases)
             _keep(cases, [each for each in cases if not each.get_closest_marker("long")][:1])
     return cases
@@ -46,7 +48,7 @@ def _require_numbers(cases: list[pytest.Function]) -> None:
     for name, first in cases[0].callspec.params.items():
         values = [each.callspec.params[name] for each in cases]
         if any(each != first and type(each) is not int for each in values):
-            text = f"{cases[0].originalname}: `{name}` is no seed or size; choose cases with in_ci"
+            text = f"{cases[0].originalname}: `{name}` is no seed or size; give in_ci patterns"
             pytest.fail(text, pytrace=False)
 
 
@@ -57,12 +59,15 @@ def costly_tests() -> frozenset[str]:
     return frozenset(line for line in lines if line and not line.startswith("#"))
 
 
-# Last, because `tests/conftest.py` adds the marks that this reads.
-@pytest.hookimpl(trylast=True)
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark as `costly` the listed tests, and `interop` except the comparisons with etcd's API."""
+    """Mark the quick and the costly tests, which are mostly known by their place and fixtures."""
     test = item.nodeid.partition("[")[0]
+    params = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    with_etcd = item.get_closest_marker("etcd") or any(param is ETCD for param in params)
+    with_program = with_etcd or "browser" in item.fixturenames
+    if test.startswith("tests/unit/") and not (with_program or item.get_closest_marker("slow")):
+        item.add_marker(pytest.mark.quick)
     is_listed = not costly_tests().isdisjoint((test, test.partition("::")[0]))
-    is_interop = item.get_closest_marker("interop") and not test.startswith("tests/conformance/")
-    if (is_listed or is_interop) and not item.get_closest_marker("quick"):
+    is_costly = is_listed or (with_program and not test.startswith("tests/conformance/"))
+    if is_costly and not item.get_closest_marker("quick"):
         item.add_marker(pytest.mark.costly)

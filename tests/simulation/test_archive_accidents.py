@@ -194,7 +194,7 @@ def test_a_restored_server_reports_data_loss_only_if_the_old_server_changed_data
         assert bool(state.kept) == (late == "an earlier moment")
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci
 @pytest.mark.parametrize("seed", seeds(40, short=1))
 def test_the_archive_survives_random_operator_accidents_for_fixed_seeds(seed):
     assert run_accidents(seed)

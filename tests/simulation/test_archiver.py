@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from pykvd.store.archive.changes import Changes
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci
 @pytest.mark.parametrize("seed", seeds(160, short=3))
 def test_backup_restores_under_random_faults_give_the_true_past_state_or_are_refused(
     seed: int,

@@ -162,7 +162,7 @@ def step(machine: Machine, rng: Random, next_id: int, ids: list[int]) -> list[in
     return ids
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci
 @pytest.mark.parametrize("seed", range(8))
 def test_the_real_and_the_simulated_backend_agree_on_random_operations(
     tmp_path: Path, seed: int

@@ -6,7 +6,7 @@ from tests.harness.models import seeds
 from tests.simulation.counting import count
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci
 @pytest.mark.parametrize("seed", seeds(60, short=2))
 def test_a_clients_counter_increments_retried_under_faults_are_each_applied_exactly_once(seed):
     count(seed)

@@ -89,7 +89,7 @@ def test_a_leader_that_restarts_before_any_refused_connection_causes_a_prompt_el
         assert (seconds < AT_ONCE, winner) == (True, 1 if may_campaign else 2)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci
 @sizes
 @pytest.mark.parametrize("seed", range(3))
 def test_a_frozen_leader_is_replaced_within_the_election_timeout_and_a_heartbeat(size, seed):

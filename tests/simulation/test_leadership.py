@@ -131,7 +131,7 @@ def test_leadership_is_not_transferred_to_an_unhealthy_high_priority_member(trou
         script.world.plan.quiet_seconds = 30.0
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci
 @pytest.mark.parametrize("seed", range(3))
 def test_a_priority_0_member_is_not_elected_while_other_members_can_lead(seed: int) -> None:
     with Script(seed=seed, priorities=(0, 1, 1)) as script:

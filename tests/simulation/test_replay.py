@@ -18,7 +18,7 @@ SEEDS = (1, 17, *(pytest.param(seed, marks=pytest.mark.long) for seed in (14, 35
 EVENTS = {1: "member add", 17: "disaster", 14: "host added", 35: "lasting: slow disk"}
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci
 @pytest.mark.parametrize("seed", SEEDS)
 def test_rerunning_a_simulation_seed_gives_an_identical_trace(seed: int) -> None:
     first = run_seed(seed)
@@ -26,7 +26,7 @@ def test_rerunning_a_simulation_seed_gives_an_identical_trace(seed: int) -> None
     assert first.lines(messages=True) == run_seed(seed).lines(messages=True)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci
 @pytest.mark.parametrize("hash_seed", [0, 1])
 def test_a_simulation_seed_gives_an_identical_trace_in_a_process_with_another_hash_seed(
     hash_seed: int,

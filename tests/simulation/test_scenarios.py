@@ -38,7 +38,7 @@ def loaded(seed: int, faults: tuple[str, ...], **settings: object) -> None:
     run_seed(seed, plan)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci
 @pytest.mark.parametrize("seed", seeds(8, short=2))
 def test_13766_revisions_agree_after_crashes_under_load(seed: int) -> None:
     loaded(seed, ("crash", "crash all"))
@@ -49,7 +49,7 @@ def test_14370_a_single_member_cluster_keeps_acknowledged_writes_across_crashes(
     loaded(seed, ("crash",), size=1)
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci
 @pytest.mark.parametrize("seed", seeds(8, short=2))
 def test_17780_revisions_do_not_fall_after_a_crash_during_compaction(seed: int) -> None:
     loaded(seed, ("crash", "crash all"), compaction=True, keys=2)
@@ -62,7 +62,7 @@ def test_18667_members_agree_on_transactions_that_read_what_is_being_compacted(s
     )
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci
 @pytest.mark.parametrize("seed", seeds(4, short=2))
 def test_17529_many_slow_watches_miss_nothing(seed: int) -> None:
     loaded(seed, ("slow disk",), compaction=True, watchers=40)

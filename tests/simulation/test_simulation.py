@@ -1,4 +1,4 @@
-"""Many clusters, each with its own mix of faults: see `make sim` and `make sim-many`."""
+"""Many clusters, each with its own mix of faults: see `make sim`."""
 
 from __future__ import annotations
 

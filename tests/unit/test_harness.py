@@ -126,9 +126,9 @@ def test_a_randomized_test_fails_if_too_large_a_share_of_its_runs_skip_an_invari
 
 
 CHOICES = {
-    "one_in_ci": ([3, 1], {"it[3]"}),
+    "in_ci": ([3, 1], {"it[3]"}),
     "in_ci('k*', 'freeze')": (["stop", "kill", "freeze"], {"it[kill]", "it[freeze]"}),
-    "one_in_ci()": (["stop", "kill"], set()),
+    "in_ci()": (["stop", "kill"], set()),
     "in_ci('renamed')": (["stop", "kill"], set()),
 }
 
@@ -139,7 +139,7 @@ def test_pytest_marks_for_ci_select_which_cases_of_a_parametrized_test_run_by_de
     tmp_path, mark
 ):
     cases, chosen = CHOICES[mark]
-    settings = "[pytest]\naddopts = -m 'not long'\nmarkers =\n long\n in_ci\n one_in_ci"
+    settings = "[pytest]\naddopts = -m 'not long'\nmarkers =\n long\n in_ci"
     (tmp_path / "pytest.ini").write_text(settings)
     marks = f"@pytest.mark.{mark}\n@pytest.mark.parametrize('case', {cases})"
     failed, passed = run(

@@ -23,7 +23,7 @@ from tests.harness.ports import free_port
 from tests.integration.backup.seaweedfs import WEED, seaweedfs
 
 AZURITE = shutil.which("azurite-blob")
-pytestmark = [pytest.mark.interop, pytest.mark.long]
+pytestmark = pytest.mark.long
 
 
 def has_created(port, path, headers):

@@ -21,8 +21,6 @@ from tests.harness.ports import free_port
 from tests.integration.backup.commands import Backups
 from tests.integration.docs.samples import ROOT
 
-pytestmark = pytest.mark.interop
-
 
 class ObjectServer:
     """moto's server; what it holds is gone with its process."""

@@ -15,7 +15,7 @@ from pykvd.store.archive.object_store import PART_BYTES
 from tests.harness import wait_until
 from tests.integration.backup.seaweedfs import WEED, seaweedfs
 
-pytestmark = [pytest.mark.interop, pytest.mark.skipif(not WEED, reason="weed is not installed")]
+pytestmark = pytest.mark.skipif(not WEED, reason="weed is not installed")
 PLACE = "s3://backups/cluster"
 
 

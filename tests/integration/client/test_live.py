@@ -218,7 +218,6 @@ def test_a_service_registration_rewrites_its_key_after_a_deletion_or_lease_revoc
 
 
 @pytest.mark.in_ci("pykvd-*")
-@pytest.mark.interop
 def test_service_discovery_recovers_from_a_killed_leader_and_an_outage(make, three, name):  # noqa: F811
     service, user = (make(endpoints(three), timeout=30) for _ in range(2))
     with service.register(f"{name}a", "1", ttl=3) as registration, user.mirror(name) as found:
@@ -323,7 +322,6 @@ def test_a_leader_only_function_is_run_again_after_a_compaction_and_a_server_res
 
 
 @pytest.mark.in_ci("pykvd-*")
-@pytest.mark.interop
 def test_partitioned_election_leader_stops_work_before_another_wins(make, three, name):  # noqa: F811
     """The first loses its only member, which also led the cluster."""
     leader = three.leader()

@@ -45,7 +45,6 @@ def test_each_way_to_a_lease_keeps_its_ttl_when_the_log_is_replayed_under_other_
         assert granted_ttls(member) == [ttl] * 4
 
 
-@pytest.mark.interop
 def test_a_grant_in_the_log_of_0_12_0_is_replayed_without_shortening_it(tmp_path):
     old = released("0.12.0", tmp_path)
     with clustered(["n1"], flags=HIGHER) as cluster:

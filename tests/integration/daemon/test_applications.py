@@ -12,8 +12,6 @@ import pykvd
 from tests.integration.daemon.processes import BIN, EXAMPLES, kill, output, starts, stored
 from tests.integration.daemon.sites import site
 
-pytestmark = pytest.mark.interop
-
 ASGI = """
 import json, os, pykvd
 

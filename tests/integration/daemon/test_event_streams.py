@@ -8,15 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 
-import pytest
-
 import pykvd
 from pykvd.client.wire.endpoint import Endpoint
 from tests.harness import wait_until
 from tests.integration.daemon.processes import BIN, EXAMPLES, kill
 from tests.integration.daemon.sites import ask, site, wait_for
-
-pytestmark = pytest.mark.interop
 
 #: FastAPI leaves a blocking generator to the garbage collector when its visitor has gone.
 BLOCKING = """

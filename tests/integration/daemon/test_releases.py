@@ -47,7 +47,6 @@ def test_the_daemon_reads_the_settings_and_stop_time_written_by_release_0_5(path
             db.txn().then(*(put(key, "") for key in "12345678")).commit()
 
 
-@pytest.mark.interop
 @pytest.mark.parametrize("release", newest_in_ci(SINCE_0_9))
 def test_open_replaces_an_older_releases_daemon_and_that_release_can_still_restart_it_later(
     path, tmp_path, release
@@ -70,7 +69,6 @@ def test_open_replaces_an_older_releases_daemon_and_that_release_can_still_resta
     assert (starts(path), json.loads(settings.read_text())["release"]) == (3, release)
 
 
-@pytest.mark.interop
 def test_a_store_of_release_0_5_upgrades_to_the_highest_feature_level_with_its_data(path, tmp_path):
     released("0.5.0", tmp_path / "old")
     old = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": str(tmp_path / "old")}}

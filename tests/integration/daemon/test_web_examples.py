@@ -18,8 +18,6 @@ from tests.harness import wait_until
 from tests.integration.daemon.processes import BIN, EXAMPLES, kill
 from tests.integration.daemon.sites import ask, site, wait_for, without_warnings
 
-pytestmark = pytest.mark.interop
-
 
 def test_the_shop_example_handles_orders_sessions_and_flags_across_a_restart(path):
     shutil.copy(EXAMPLES / "shop.py", path.parent)

@@ -19,7 +19,7 @@ CA = sample("troubleshooting.md", "--rotate-ca")
 SHORT_LIFE = timedelta(seconds=2)
 THREE = ("n1", "n2", "n3")
 
-pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.fixture

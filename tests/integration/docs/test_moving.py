@@ -45,7 +45,7 @@ with pykvd.connect(default="file:app.pykvd") as whole:
 END
 )"""
 
-pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 def check_data(db):

@@ -15,7 +15,7 @@ from tests.integration.docs.offline_pip import offline_environment
 from tests.integration.docs.production import NAMES, START, wait_for
 from tests.integration.docs.samples import ROOT, sample
 
-pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.fixture

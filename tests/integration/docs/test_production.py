@@ -37,7 +37,7 @@ NEW = "n4.example.com"
 USERS, ADD, RENEW, *_REST = scripts("certificates.md")
 ROTATION, (CERTIFY, BOTH_WAYS, MOVE_CLIENTS, HTTPS_ONLY, ENABLE) = _REST[:3], _REST[3:]
 
-pytestmark = [pytest.mark.interop, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 def wait_serving(member: Client) -> None:

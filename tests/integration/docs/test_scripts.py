@@ -221,7 +221,6 @@ def test_two_environments_stay_apart(site):
     assert "user\troot\nuser from\tETCDCTL_CERT\nauth\ton\nroles\troot\n" in done.stdout
 
 
-@pytest.mark.interop
 @needs("traefik", "traefik")
 def test_traefik_routes_by_the_keys(site):
     web, ping = free_port(), free_port()
@@ -263,7 +262,6 @@ assert one.update_leader(cluster, 100, None, None)
 """
 
 
-@pytest.mark.interop
 def test_patroni_elects_a_leader(site):
     pytest.importorskip("patroni", reason="patroni is not installed")
     done = site.sh(f"set -e\n{recipe('auth app patroni')}", "PASSWORD\nPASSWORD\n")

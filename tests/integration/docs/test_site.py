@@ -55,7 +55,6 @@ def search(site: Path) -> Iterator[Callable[[str], list[str]]]:
         yield pages
 
 
-@pytest.mark.interop
 @pytest.mark.parametrize(
     ("query", "guide"),
     [
@@ -98,7 +97,6 @@ def test_site_search_ranks_guides_above_reference_pages(
     assert [each for each in above if each.startswith(("reference/", "adr/", "changelog"))] == []
 
 
-@pytest.mark.interop
 def test_site_search_for_a_class_name_finds_its_reference_page(
     search: Callable[[str], list[str]],
 ) -> None:

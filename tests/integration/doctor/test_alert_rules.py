@@ -20,7 +20,6 @@ from tests.integration.doctor.incidents import (
 from tests.integration.doctor.replay import RULES, alerts, findings, summaries
 
 pytestmark = [
-    pytest.mark.interop,
     pytest.mark.skipif(not shutil.which("promtool"), reason="no promtool on the PATH"),
 ]
 

@@ -112,7 +112,6 @@ def test_a_data_directory_is_made_private_only_if_it_holds_no_foreign_files(
 
 
 @pytest.mark.in_ci("umask 022-0.7.0")
-@pytest.mark.interop
 @pytest.mark.usefixtures("umask")
 @pytest.mark.parametrize("release", ["0.7.0", "0.6.0"])
 def test_folders_that_an_old_release_left_readable_are_made_private(path, tmp_path, release):

@@ -240,7 +240,6 @@ def test_an_oversized_http2_body_gets_429(client: Client) -> None:
 
 
 @pytest.mark.long  # with an empty cache the build takes half a minute
-@pytest.mark.interop
 @pytest.mark.skipif(not shutil.which("go"), reason="go is not installed")
 def test_gos_http_client_reads_metrics_and_uses_the_gateway_over_tls(
     server: SecureServer, ca: CertificateAuthority, go_client: Path

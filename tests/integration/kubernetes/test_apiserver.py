@@ -15,7 +15,7 @@ from tests.harness.certificates import CertificateAuthority
 from tests.integration.kubernetes.apiserver import ApiServer, apiserver, needs_apiserver
 from tests.integration.migration.moving import Move, moving
 
-pytestmark = [needs_apiserver, pytest.mark.interop]
+pytestmark = needs_apiserver
 
 MAPS = "/api/v1/namespaces/test/configmaps"
 

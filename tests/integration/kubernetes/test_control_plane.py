@@ -10,7 +10,6 @@ from tests.integration.kubernetes.apiserver import apiserver, needs_apiserver
 from tests.integration.other_clients.programs import kill_leader, needs, program
 
 pytestmark = [
-    pytest.mark.interop,
     needs_apiserver,
     needs("kube-controller-manager", "kubernetes-server"),
     needs("kube-scheduler", "kubernetes-server"),

@@ -10,8 +10,6 @@ from tests.harness import free_port, wait_until
 from tests.integration.cluster.cluster import clustered
 from tests.integration.other_clients.programs import fetch, kill_leader, needs, program
 
-pytestmark = pytest.mark.interop
-
 
 @needs("traefik", "traefik")
 def test_traefik_picks_up_route_changes_before_and_after_a_leader_kill(tmp_path):

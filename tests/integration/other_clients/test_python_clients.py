@@ -9,8 +9,6 @@ import pytest
 
 from tests.harness import Server
 
-pytestmark = pytest.mark.interop
-
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 PARTS = ["keys", "transaction", "watch", "lease_and_lock", "maintenance"]

@@ -135,7 +135,6 @@ def test_the_rules_name_only_metrics_that_the_command_prints(site):
     assert set(re.findall(r"\bpykvd_\w+", RULES.read_text())) <= names
 
 
-@pytest.mark.interop
 @pytest.mark.skipif(not shutil.which("promtool"), reason="no promtool on the PATH")
 def test_each_rule_fires_for_its_trouble_and_not_for_a_harmless_twin(tmp_path):
     (group,) = yaml.safe_load(RULES.read_text())["groups"]

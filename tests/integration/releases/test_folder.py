@@ -4,8 +4,6 @@ import subprocess
 
 import pytest
 
-pytestmark = pytest.mark.interop
-
 
 @pytest.mark.parametrize("old", ["0.6.0"], indirect=True)
 def test_the_membership_history_file_stays_intact_when_old_and_new_pykvctl_alternate(old, tmp_path):

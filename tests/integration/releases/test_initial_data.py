@@ -14,8 +14,6 @@ from tests.harness.releases import BELOW_LEVEL, HIGHEST_LEVELS, LAST
 from tests.harness.server import memory_directory
 from tests.integration.cluster.cluster import clustered
 
-pytestmark = pytest.mark.interop
-
 #: The file `member/initial-data` in format 1, of a member that began without data.
 EMPTY_IN_FORMAT_1 = (
     '{"format": 1, "revision": 1, "keys": 0, "leases": 0, "users": 0, "roles": 0, "quotas": 0, '

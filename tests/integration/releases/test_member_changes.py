@@ -6,8 +6,6 @@ from tests.harness import free_port
 from tests.integration.cluster.cluster import clustered
 from tests.integration.cluster.requests import UNHEALTHY, add, move_leader, put, remove
 
-pytestmark = pytest.mark.interop
-
 
 @pytest.mark.parametrize("leader", ["n1", "n2"], ids=["new leader", "old leader"])
 def test_mixed_release_cluster_keeps_quorum_while_a_frozen_member_is_removed_and_replaced(

@@ -15,8 +15,6 @@ from tests.harness.methods import Method
 from tests.integration.cluster.cluster import clustered
 from tests.integration.releases.mixed import connect, level, replace
 
-pytestmark = pytest.mark.interop
-
 TTL = 3600
 FILL = Method(MIGRATION_FILL, FillRequest, FillResponse)
 

@@ -18,8 +18,6 @@ from tests.integration.cluster.cluster import QUICK, clustered
 from tests.integration.cluster.load import Load
 from tests.integration.releases.mixed import HOLD, OPENER, connect, level, replace
 
-pytestmark = pytest.mark.interop
-
 SHORT_LOG = ("--snapshot-count=10", "--snapshot-catchup-entries=2")
 
 

@@ -16,7 +16,6 @@ from tests.integration.cluster.cluster import clustered
 from tests.integration.daemon.processes import running
 from tests.integration.releases.mixed import level, replace
 
-pytestmark = pytest.mark.interop
 OLD_LEVEL = HIGHEST_LEVELS[LAST]
 
 WORKER = """

@@ -12,8 +12,6 @@ from tests.harness import PYKVD, ServerError, running
 from tests.harness.damage import store_file
 from tests.harness.releases import released
 
-pytestmark = pytest.mark.interop
-
 
 def move_by_snapshot(server, pykvctl):
     """Stop the server, and put a directory that `pykvctl` restored in the place of its own."""

@@ -15,7 +15,7 @@ from tests.harness.releases import BELOW_LEVEL, HIGHEST_LEVELS
 from tests.integration.docs.samples import sample
 from tests.unit.pykvctl.provisioning.local_site import MARKS, Site
 
-pytestmark = [*MARKS, pytest.mark.interop]
+pytestmark = MARKS
 
 
 class Host(Site):

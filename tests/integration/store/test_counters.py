@@ -145,7 +145,7 @@ def test_dedup_auth_revision_and_wal_segment_counters_do_not_overflow_at_integer
         assert client.auth.status().revision > limit
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci
 @pytest.mark.parametrize("limit", [2**32, 2**31, 2**62])
 async def test_a_cluster_works_across_integer_limits_of_raft_indexes_and_terms(
     tmp_path, monkeypatch, limit

@@ -7,8 +7,6 @@ import pytest
 
 from tests.harness import PYKVD, running
 
-pytestmark = pytest.mark.interop
-
 pytest.importorskip("patroni", reason="patroni is not installed")
 
 #: In a process of its own, for the driver changes how urllib3 connects.

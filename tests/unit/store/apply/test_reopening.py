@@ -160,7 +160,7 @@ def run(seed):
     return applied
 
 
-@pytest.mark.one_in_ci
+@pytest.mark.in_ci
 @pytest.mark.parametrize("seed", SEEDS)
 def test_state_reloaded_from_disk_after_random_commands_equals_that_of_a_running_member(seed):
     assert run(seed)
