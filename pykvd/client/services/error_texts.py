@@ -63,7 +63,9 @@ def _may_store(failure: BaseException) -> bool:
 def _summary(failure: BaseException, *, store_messages: bool) -> str:
     kind = type(failure)
     if store_messages or _may_store(failure):
-        text = "".join(traceback.format_exception_only(failure)).strip()
+        lines = traceback.format_exception_only(failure)
+        # The later lines are the exception's notes, which any code may have added on its way.
+        text = "".join(lines if store_messages else lines[:1]).strip()
     elif kind.__module__ in {"builtins", "__main__"}:
         text = kind.__qualname__
     else:
