@@ -243,23 +243,3 @@ def _encoded(letter: OldJob) -> bytes:
 def letter_of(job: OldJob) -> DeadLetter:
     """An old dead letter, as it will be after its conversion, but with its old key."""
     return dead_letters.decode(job.pair._replace(value=_encoded(job)))
-
-
-def drop(old: OldJobs, jobs: list[OldJob]) -> Plan[list[OldJob]]:
-    """Delete old jobs, and return those that no other client has changed or converted first.
-
-    That equals converting and then removing them, but needs no room in the store.
-    """
-    outcomes = yield from old.queue.commit_moves([each.removal for each in jobs])
-    return [job for job, outcome in zip(jobs, outcomes, strict=True) if outcome is True]
-
-
-def drop_all(queue: Queue) -> Plan[int]:
-    """Delete all old jobs and dead letters; return their number."""
-    old = OldJobs(queue, writes=True)
-    found = yield from old.listing()
-    keys = found.jobs + found.letters
-    count = 0
-    for at in range(0, len(keys), MOVES_AT_ONCE):
-        count += len((yield from drop(old, (yield from old.read(keys[at : at + MOVES_AT_ONCE])))))
-    return count

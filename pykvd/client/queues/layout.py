@@ -60,6 +60,10 @@ class Keys:
         self.name = base + b"name/"
         self.result = base + b"result/"
 
+    def id_of(self, key: bytes) -> bytes | None:
+        """The ID in the key of a job or of a dead letter; None for any other key."""
+        return id_in(key, self.job) or id_in(key, self.failed)
+
     def due_at(self, time: int, job_id: bytes = b"") -> bytes:
         """The key of the marker of a job that is delayed until `time`."""
         return b"%b%b/%b" % (self.due, time_text(time), job_id)
@@ -103,7 +107,7 @@ class Record(NamedTuple):
     since: int = 0
     """When the job became ready, in Unix nanoseconds; 0 means the TIME in its ID."""
     revised: int = 0
-    """If `put_back` has given the job another value, the revision of that dead letter."""
+    """If `put_back` has given the job another value or its name, the dead letter's revision."""
     error: str | None = None
     """The error of a job that has failed for good, but whose dead letter has not fitted yet."""
     has_succeeded: bool = False

@@ -164,7 +164,8 @@ def _reviving(
     keys = queue.keys
     job_id = letter.key.removeprefix(keys.failed)
     stored = dead_letters.decode(letter).value
-    is_revised = payload is not None and payload != stored
+    has_new_value = payload is not None and payload != stored
+    is_revised = has_new_value or bool(name and name.job_id != job_id)
     record = dead_letters.record_of(letter)._replace(since=(yield from queue.now()))
     if is_revised:
         record = record._replace(revised=letter.mod_revision)
@@ -175,7 +176,7 @@ def _reviving(
     draft.then(put(keys.job + job_id, stored if payload is None else payload))
     if name and record.name:
         draft.when(mod_revision(keys.name + record.name) == name.revision)
-        if name.job_id != job_id or is_revised:
+        if is_revised:
             draft.then(put(keys.name + record.name, job_id))
         if name.running:  # the ending of that attempt will make the job ready
             return draft.when(mod_revision(name.running.key) == name.running.revision)

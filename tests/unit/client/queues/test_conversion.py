@@ -337,6 +337,27 @@ def test_of_an_inbox_key_and_a_put_with_its_name_the_later_value_runs_last(
         assert not world.store.keys(b"")
 
 
+@pytest.mark.parametrize("is_put_last", [False, True])
+@pytest.mark.parametrize("is_worker_busy", [False, True])
+def test_a_retried_letter_of_0_16_does_not_replace_an_inbox_key_but_a_later_put_does(
+    world, is_put_last, is_worker_busy
+):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q", inbox=True)
+        if is_worker_busy:
+            await queue.put_many(["other", "other"])
+            await queue.get()
+        await client.put(f"q#/failed/00000/{1:034}", '{"format":1,"name":"doc"}\nfailed')
+        await client.put("q/doc", "key")
+        assert await client.queue("q").put_back((await queue.failed())[0])
+        if is_put_last:
+            await queue.put("put", name="doc")
+        values = [each for each in await drain(queue) if each != b"other"]
+        assert values[-1] == (b"put" if is_put_last else b"key")
+        assert not world.store.keys(b"")
+
+
 def test_an_urgent_inbox_key_does_not_wait_for_the_keys_that_were_moved_before(world):
     @running(world)
     async def _(client):

@@ -228,6 +228,38 @@ def test_a_job_has_one_key_and_a_true_status_through_all_its_states(world):
         assert seen == ["delayed", "waiting", "claimed", "failed", "done", b"first", "unknown"]
 
 
+def test_status_and_result_take_the_key_of_a_dead_letter_as_cancel_does(world):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        await queue.put("value")
+        await work(queue, fails=True, attempts=1)
+        (letter,) = await queue.failed()
+        assert await queue.status(letter.key) == "failed"
+        await queue.put_back(letter)
+        await queue.work(lambda job: job.value, result_ttl=5, burst=True)
+        assert (await queue.status(letter.key), await queue.result(letter.key)) == (
+            "done",
+            b"value",
+        )
+
+
+def test_a_job_whose_claim_is_ending_never_has_the_status_waiting(world):
+    @running(world)
+    async def _(client):
+        async def poll(key):
+            while (status := await queue.status(key)) != "unknown":
+                seen.add(status)
+
+        queue, seen = client.queue("q"), set()
+        for key in await queue.put_many([""] * 20):
+            async with queue.claim():
+                polling = asyncio.create_task(poll(key))
+                await asyncio.sleep(0.02)
+            await polling
+        assert seen == {"claimed"}
+
+
 @pytest.mark.parametrize("size", [10, 5900], ids=["its letter fits", "no letter fits"])
 def test_a_handler_whose_result_can_never_be_stored_runs_once(world, size):
     @running(world)
@@ -339,6 +371,23 @@ def test_a_dead_letter_has_types_and_frames_and_only_the_log_has_messages(gives_
         assert ("no address" if gives_up else f"log of process {letter.pid}") in letter.error
         assert all(each in letter.traceback for each in ("in handler", "OSError"))
         assert all(each in caplog.text for each in (key.decode(), "secret 2", "secret 3"))
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(("kind", "argument"), [(GiveUp, "no address"), (Retry, 5)])
+def test_the_notes_of_give_up_and_retry_are_not_stored(kind, argument):
+    def handler(_):
+        failure = kind(argument)
+        failure.add_note("Authorization: secret")  # as a wrapper around all handlers may do
+        raise failure
+
+    @running(at_level(7))
+    async def _(client):
+        await client.queue("q").put("")
+        await client.queue("q").work(handler, attempts=1, burst=True)
+        (letter,) = await client.queue("q").failed()
+        assert letter.error == f"pykvd.client.errors.{kind.__name__}: {argument}"
+        assert "secret" not in letter.traceback
 
 
 def test_the_timeout_of_get_does_not_cut_off_a_take_that_was_sent():
