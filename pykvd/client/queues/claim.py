@@ -196,7 +196,8 @@ class Claim(Generic[L]):
         # have removed the marker.
         self.was_lost |= outcomes[0] is Stored.LOST and not doubts
         with contextlib.suppress(errors.EtcdError):
-            yield from worker.leave()
+            # If a guard has refused the success, the marker is still there, and uses an attempt.
+            yield from worker.leave([ending.marker.key])
         return None
 
     def _leave(self, deadline: float | None) -> Plan[None]:

@@ -167,6 +167,19 @@ def test_a_lost_claims_success_removes_only_the_dead_letter_of_its_own_value(
         assert [each.value for each in await queue.failed()] == expected
 
 
+def test_a_guarded_claim_that_loses_its_lease_uses_an_attempt(world):
+    @running(world)
+    async def _(client):
+        queue = client.queue("q")
+        await queue.put("")
+        claim = queue.claim(attempts=3, on_lost="ignore")
+        async with claim:
+            (worker,) = await client.range("q#/worker/", prefix=True)
+            await (await client.existing_lease(worker.lease)).revoke()
+            assert not await client.txn().when(claim.held()).commit()
+        assert await work(queue, attempts=3) == (b"", 2)
+
+
 def test_a_put_replaces_the_dead_letter_of_its_name_and_cancel_frees_the_name(world):
     @running(world)
     async def _(client):

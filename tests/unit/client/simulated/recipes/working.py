@@ -106,7 +106,10 @@ class Working(_Workers):
         letters = self.history.now(self.folder + b"failed/")
         dead = [kv.value.rpartition(b"\n")[2] for kv in letters]
         require(self._done | set(dead) == set(self._jobs), f"jobs are lost: {self._done}, {dead}")
-        require(dead.count(b"fails") == dead.count(b"hangs") == 1, f"dead letters: {dead}")
+        # A thread's success counts after its timeout, if a fault has kept its worker that long.
+        is_late = b"hangs" in self._done and self.is_disturbed()
+        require(dead.count(b"fails") == 1, f"dead letters: {dead}")
+        require(dead.count(b"hangs") in ({0, 1} if is_late else {1}), f"dead letters: {dead}")
         for job in self._jobs:
             attempts = self._attempts[job]
             require(max(attempts, default=0) <= 3, f"{job} has too many attempts")
