@@ -122,8 +122,9 @@ def store(
 ) -> Plan[list[Stored | Exception]]:
     """Store endings; for one that does not fit a request or the store, return the error."""
     # Usually the attempts still hold their jobs, so try that for all in one write, without reading.
+    # A write checks all its conditions first, so it takes only the last ending of each marker.
     drafts = {}
-    for at, each in enumerate(endings):
+    for at, each in {x.marker.key: (at, x) for at, x in enumerate(endings)}.values():
         if not (isinstance(each, Failure) or each.marker.record.awaits):
             drafts[at] = yield from transaction(queue, each, deadline)
     moved = yield from queue.commit_moves([*drafts.values()], deadline)

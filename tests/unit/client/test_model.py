@@ -119,3 +119,8 @@ def test_a_recipe_simulation_with_threads_gives_the_same_trace_for_the_same_seed
 @pytest.mark.slow
 def test_a_count_that_compactions_interrupt_until_its_deadline_is_a_timeout():
     Run(16300397, recipe="queue claim").check()
+
+
+@pytest.mark.slow
+def test_a_timeout_and_a_late_success_that_are_stored_together_leave_no_marker():
+    Run(121899812, recipe="work").check()
