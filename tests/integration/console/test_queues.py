@@ -274,6 +274,7 @@ def test_a_user_sees_and_changes_only_the_queues_that_its_roles_allow(browser):
         ("show", []),
         ("show", {"name": "no base64"}),
         ("show", {"name": 1}),
+        ("show", {"name": "cXFx" * 2000}),
         ("show", {"name": ["cQ=="]}),
         ("queues", {"names": "cQ=="}),
         ("search-queues", {"prefix": "", "since": "-1"}),
