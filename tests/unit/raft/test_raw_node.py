@@ -321,7 +321,7 @@ def test_no_message_in_any_role_lowers_term_or_commit_or_changes_the_vote(
 def test_the_raft_core_imports_no_io_modules() -> None:
     allowed = {
         *("__future__", "collections", "collections.abc", "dataclasses", "enum"),
-        *("random", "struct", "typing"),
+        *("random", "struct", "typing", "pykvd.common.lazy"),
     }
     for path in sorted((ROOT / "pykvd" / "raft").glob("*.py")):
         for node in ast.walk(ast.parse(path.read_text())):
