@@ -50,7 +50,7 @@ class _Stop:
     "command gets ETCD_SCHEDULE_PERIOD. As under cron, a run that fails is not repeated.\n"
     "The first signal waits for a run to end, and a second signal ends the run.",
 )
-@flag("--tz", type=STRING, default="UTC", help="Time zone of the expression, such as Europe/Paris")
+@flag("--tz", type=STRING, default="UTC", help="Zone of the expression, such as Europe/Paris")
 def run(session: Session, args: list[str], tz: str) -> None:
     """Compete for each period of a schedule, and run the command in those that this host wins."""
     (name, when), program = services.split(session, args, 2, f"schedule {_USAGE}")

@@ -112,7 +112,9 @@ def test_a_pytest_that_a_test_starts_leaves_the_folders_of_earlier_runs_alone(tm
 def test_the_quick_pytest_mark_is_applied_only_in_test_files():
     """`plain_run.py` searches them for it; a test that got it elsewhere would run in no target."""
     marking = [path for path in (ROOT / "tests").rglob("*.py") if "mark.quick" in path.read_text()]
-    assert [path for path in marking if not path.match("test_*")] == [ROOT / "tests/conftest.py"]
+    assert [path for path in marking if not path.match("test_*")] == [
+        ROOT / "tests/harness/chosen_cases.py"
+    ]
 
 
 def test_a_randomized_test_fails_if_too_large_a_share_of_its_runs_skip_an_invariant_check():

@@ -24,12 +24,12 @@ from pykvd.cluster.archiver.archiver import Archiver
 from pykvd.cluster.archiver.schedule import CHECK_MAX_S
 from pykvd.cluster.node.machine import Machine
 from pykvd.cluster.node.node import Node
+from pykvd.common import clock_revisions
 from pykvd.config.urls import parse_members
 from pykvd.offline.restore import restore as restore_file
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.forming.initial_cluster import new_cluster
 from pykvd.server.wiring import source_of
-from pykvd.store.apply import recoveries
 from pykvd.store.archive.objects import Archive
 from pykvd.store.archive.stores import DirectoryStore
 from pykvd.store.membership import Action, Member
@@ -447,7 +447,7 @@ def site_of(seed):
         quiet_logs(),
     ):
         site = Site(seed, Path(home))
-        patch.setattr(recoveries, "_EPOCH_NS", REVISION_EPOCH_NS)
+        patch.setattr(clock_revisions, "_EPOCH_NS", REVISION_EPOCH_NS)
         patch.setattr(time, "time_ns", lambda: right_time(site.scheduler.now))
         try:
             site.production.start()

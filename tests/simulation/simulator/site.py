@@ -24,10 +24,10 @@ from unittest.mock import patch
 
 from pykvd.cluster.autopilot.startup_policy import LISTEN
 from pykvd.cluster.discovery import survey
+from pykvd.common import clock_revisions
 from pykvd.common.etcd.errors import RpcError
 from pykvd.pb import rpc_pb2 as rpc
 from pykvd.server.forming.peer_poller import CALM_INTERVAL
-from pykvd.store.apply import recoveries
 from pykvd.store.apply.commands import Command
 from pykvd.store.datadir.known_cluster import KnownCluster
 from tests.harness.excuses import skips
@@ -478,7 +478,7 @@ class Site:
 @contextmanager
 def site_of(seed: int = 0, layout: Layout | None = None) -> Iterator[Site]:
     """A site whose machines are still off. Raises SeedFailed, with the last events."""
-    with memory_directory() as home, patch.object(recoveries, "_EPOCH_NS", REVISION_EPOCH_NS):
+    with memory_directory() as home, patch.object(clock_revisions, "_EPOCH_NS", REVISION_EPOCH_NS):
         site = Site(seed, home, layout)
         try:
             with site.powered():

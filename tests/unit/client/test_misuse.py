@@ -127,12 +127,16 @@ def test_a_nonblocking_or_timed_acquire_of_a_lock_the_caller_holds_fails_without
             await between
 
 
-def test_a_barrier_key_written_by_hand_blocks_and_is_released_without_a_warning(world):
+def test_a_barrier_key_written_by_hand_blocks_and_is_released_only_if_it_has_no_value(world):
     @running(world)
     async def _(client):
         await client.put("pause", "maintenance until noon")
         with pytest.raises(TimeoutError, match="'pause' blocks"):
             await client.barrier("pause").wait(1)
+        with pytest.raises(errors.NameConflict, match="has a value"):
+            await client.barrier("pause").release()
+        assert await client.get_text("pause") == "maintenance until noon"
+        await client.put("pause", "")
         await client.barrier("pause").release()
         assert not world.store.keys(b"")
 

@@ -438,7 +438,7 @@ HEADERS = frames.headers_frame(1, b"\x88", end_stream=False)
 @pytest.mark.parametrize(
     ("data", "code"),
     [
-        (frames.frame_header(20_000, frames.DATA, 0, 1), ErrorCode.FRAME_SIZE_ERROR),
+        (frames.frame_header((64 << 10) + 1, frames.DATA, 0, 1), ErrorCode.FRAME_SIZE_ERROR),
         (frames.frame_header(0, frames.PUSH_PROMISE, 4, 1), ErrorCode.PROTOCOL_ERROR),
         (frames.frame_header(0, frames.CONTINUATION, 4, 1), ErrorCode.PROTOCOL_ERROR),
         (

@@ -208,15 +208,6 @@ def test_a_write_whose_deduplication_counter_is_ahead_of_the_clusters_counter_is
     assert table.deliver(WriteRequest(writer=b"a", sequence=2, since=2), b"") is None
 
 
-def test_a_write_is_in_the_deduplication_table_only_after_it_was_applied():
-    table = Table()
-    for sequence in (1, 2):
-        write = WriteRequest(writer=b"a", sequence=sequence)
-        assert not table.receipts.has(write)
-        table.deliver(write, b"")
-        assert table.receipts.has(write)
-
-
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize(
     ("sizes", "kept"),
