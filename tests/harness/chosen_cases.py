@@ -65,7 +65,8 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     params = item.callspec.params.values() if hasattr(item, "callspec") else ()
     with_etcd = item.get_closest_marker("etcd") or any(param is ETCD for param in params)
     with_program = with_etcd or "browser" in item.fixturenames
-    if test.startswith("tests/unit/") and not (with_program or item.get_closest_marker("slow")):
+    is_unit = test.split("/")[1:2] == ["unit"]
+    if is_unit and not (with_program or item.get_closest_marker("slow")):
         item.add_marker(pytest.mark.quick)
     is_listed = not costly_tests().isdisjoint((test, test.partition("::")[0]))
     is_costly = is_listed or (with_program and not test.startswith("tests/conformance/"))

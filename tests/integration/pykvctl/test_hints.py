@@ -150,7 +150,7 @@ def test_put_without_a_value_on_a_terminal_says_that_it_is_waiting_for_stdin(ctl
     screen = Terminal()
 
     class Keyboard(Terminal):
-        def read(self):
+        def read(self, _most=-1):
             assert re.search(b"waiting for the value.*Ctrl-D", screen.getvalue())
             return b"typed"
 

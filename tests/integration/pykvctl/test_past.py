@@ -362,7 +362,9 @@ def test_undo_that_times_out_midway_prints_a_command_that_restores_the_remaining
         db.delete("/app/", prefix=True)
         monkeypatch.setattr(txn, "commit", failing)
         _, err, status = warned(cli := Cli(server), "undo", "/app/", "--prefix")
-        assert (status, err.splitlines()[0]) == (1, "Error: context deadline exceeded")
+        saved, error = err.splitlines()[:2]
+        assert (status, error) == (1, "Error: context deadline exceeded")
+        assert saved.startswith("Warning: the old values of 72 keys")
         advice = re.search("at least 128 of 200 keys of revision 3.*`pykvctl (.*)`", err)
         cli(*advice[1].split())
         assert db.count("/app/", prefix=True) == 200

@@ -331,16 +331,17 @@ def test_importing_an_empty_file_warns_that_it_has_no_keys(cli):
     assert cli("import", "-")[1:] == ("Warning: - has no keys\n", 0)
 
 
-@pytest.mark.parametrize("deleted", ["/shop/jobs/", "/shop/"])
+# Each case has a prefix of its own, because `undo` would list the deletions of other tests too.
+@pytest.mark.parametrize(("top", "deleted"), [("/old/", "/old/jobs/"), ("/older/", "/older/")])
 def test_export_and_import_warn_that_delayed_jobs_of_old_releases_will_become_available_at_once(
-    client, cli, server, deleted
+    client, cli, server, top, deleted
 ):
-    shop = client.namespace("/shop/")
+    shop = client.namespace(top)
     queue = shop.queue("jobs")
     shop.put("jobs/data", "no job")
     job = old_queues.put_delayed(shop, b"jobs", "tomorrow").decode()
-    text, warning, _ = cli("export", "/shop/jobs/")
-    assert warning.endswith(f'lose their delays, and can run at once: 1, such as "/shop/{job}"\n')
+    text, warning, _ = cli("export", f"{top}jobs/")
+    assert warning.endswith(f'lose their delays, and can run at once: 1, such as "{top}{job}"\n')
     assert cli("import", "-", stdin=text)[1] == ""
     client.delete(deleted, prefix=True)
     assert warning in cli("undo", deleted, "--prefix", "--dry-run")[1]

@@ -98,7 +98,7 @@ def test_a_client_reconnects_when_its_http2_stream_ids_run_out(monkeypatch):
 def test_writes_watches_and_compaction_work_across_integer_limits_of_the_revision(
     tmp_path, limit, monkeypatch
 ):
-    monkeypatch.setattr("pykvd.cluster.node.publisher.clock_revision", lambda _: 0)
+    monkeypatch.setattr("pykvd.store.apply.recoveries.clock_revision", lambda _: 0)
     snapshot, data = tmp_path / "snapshot", tmp_path / "data"
     with pykvd.serve() as server, server.client() as client:
         client.maintenance.save_snapshot(snapshot)

@@ -11,12 +11,13 @@ from pykvd.client.errors import NoSpace
 from tests.harness import wait_until
 
 QUOTA, SPARE = 2 << 20, 1 << 20
-NAME = "x" * 20_000
+#: This name, and the values that fill the store, nearly fill their pages.
+NAME = "x" * 16_000
 #: Pages that the last write, and a commit, take beside the bytes that are counted.
 SLACK = 300_000
 
 
-def fill(member, value_bytes=50_000):
+def fill(member, value_bytes=48_000):
     with member.client() as client:
         with suppress(NoSpace):
             for number in range(200):
