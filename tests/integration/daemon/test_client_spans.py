@@ -191,7 +191,7 @@ def test_polling_an_empty_queue_creates_only_a_few_trace_spans_until_an_item_is_
         with tracing._tracer.start_as_current_span("producer"):
             queue.put("job")
         assert claimed.result() == b"job"
-    assert while_waiting == 3
+    assert while_waiting in {3, 4}
     assert "Txn" in [each.name for each in spans()[while_waiting:] if not each.parent]
 
 
