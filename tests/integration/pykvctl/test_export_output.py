@@ -2,7 +2,6 @@
 
 import errno
 import os
-import re
 import resource
 import signal
 import subprocess
@@ -189,7 +188,7 @@ def test_this_and_the_previous_release_import_each_others_exports_but_no_failed_
     for form in ("yaml", "json", "jsonl"):
         whole = cli("export", "/big/", "--format", form)[0]
         theirs = old("export", "/big/", "--format", form).stdout
-        assert theirs == re.sub(rb"(?m)^#.*\n", b"", whole)
+        assert theirs == whole
         words = ("import", "-", "/big/", "--prune", "--dry-run")
         assert old(*words, stdin=whole).stdout.startswith(b"0 added, 0 changed, 0 deleted")
         assert cli(*words, stdin=theirs)[0].startswith(b"0 added, 0 changed, 0 deleted")

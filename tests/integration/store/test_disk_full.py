@@ -21,7 +21,7 @@ from tests.integration.store.small_disk import ON_A_SMALL_DISK, in_namespace
 WITH_SMALL_FILES = 'ulimit -f "$1" && shift && exec "$@"'
 
 #: A page of the store each, but half a page of the log: the store has no room first.
-VALUE_BYTES = 2100
+VALUE_BYTES = 8400
 
 
 class Started:
@@ -105,26 +105,26 @@ def test_a_file_size_limit_is_logged_as_file_too_large(tmp_path: Path) -> None:
 def test_a_defragmentation_without_disk_space_is_refused_and_writes_continue(
     small: Started,
 ) -> None:
-    small.put(600)
+    small.put(150)
     for _ in range(2):
         refused = small.client.attempt(DEFRAGMENT)
         assert isinstance(refused, Failure)
         assert refused.code == "UNKNOWN"
         assert refused.text.startswith("failed to defragment: ")
         assert refused.text.lower().endswith("no space left on device")
-        small.put(10)
+        small.put(3)
         # What was put is in the file now.
         assert not isinstance(small.client.attempt(HASH), Failure)
-    small.put(100)
+    small.put(25)
     assert not isinstance(small.client.attempt(HASH), Failure)
     assert "Traceback" not in small.log
 
 
 def test_a_snapshot_can_be_downloaded_from_a_member_with_a_nearly_full_disk(small: Started) -> None:
-    small.put(600)
+    small.put(150)
     *parts, trailer = small.client.snapshot()
     image = b"".join(part.blob for part in parts)
-    assert len(image) > 600 * VALUE_BYTES
+    assert len(image) > 150 * VALUE_BYTES
     assert trailer.blob == sha256(image).digest()
 
 
