@@ -187,11 +187,14 @@ def test_polling_an_empty_queue_creates_only_a_few_trace_spans_until_an_item_is_
     with ThreadPoolExecutor(1) as pool:
         claimed = pool.submit(queue.claim().__enter__)
         wait_until(lambda: len(requests) > 30, "many looks at the queue")
+        at_first = len(spans())
+        wait_until(lambda: len(requests) > 60, "as many looks again")
         while_waiting = len(spans())
         with tracing._tracer.start_as_current_span("producer"):
             queue.put("job")
         assert claimed.result() == b"job"
-    assert while_waiting in {3, 4}
+    # Three rounds are traced. A round has a further look if its short pause is over too soon.
+    assert 3 <= at_first == while_waiting < 15
     assert "Txn" in [each.name for each in spans()[while_waiting:] if not each.parent]
 
 

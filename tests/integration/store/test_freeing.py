@@ -163,8 +163,8 @@ def test_a_full_store_keeps_a_deletion_until_dropping_it_ends_the_alarm(serving,
     with serving(early_compaction=True) as client:
         wait_for_checks(monkeypatch)
         assert client.range("00/", prefix=True, revision=before).kvs
-        for folder in range(2, 6):
-            client.delete(f"{folder:02}/", prefix=True)
+        # In one request: a deletion that came after the defragmentation would grow the file again.
+        client.delete("02/", "06/")
         wait_for_room(client)
 
 
